@@ -329,7 +329,7 @@ class Journal:
 
     async def _life(self, name: str, epoch: int) -> Life:
         self._claimed += 1
-        if (life := await self._store.read(lambda state: state.life(name, epoch))) is None:
+        if (life := await self._store._life(name, epoch)) is None:
             raise _refusal("another node has claimed the actor since")
         return life
 

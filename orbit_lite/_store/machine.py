@@ -197,6 +197,10 @@ class RecordsMachine:
         """See Store."""
         return self.ask(lambda state: question(self._unless_emptied(state)))
 
+    async def _life(self, actor: str, epoch: int) -> Life | None:
+        """See Store."""
+        return self.ask(lambda state: self._unless_emptied(state).life(actor, epoch))
+
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
         """See Store."""
         if self.state.head.moved_to:

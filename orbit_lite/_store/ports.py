@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 
 from orbit_lite._store.dump import Snapshot
 from orbit_lite._store.rules import RecordsState, StoredCall
-from orbit_lite.model import TransactionEnd
+from orbit_lite.model import Life, TransactionEnd
 from orbit_lite.model._rows import Page, Question
 
 __all__ = ["Counts", "Store"]
@@ -57,6 +57,9 @@ class Store(Protocol):
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the records. It may run several times, and must change nothing."""
+
+    async def _life(self, actor: str, epoch: int) -> Life | None:
+        """Return the life that this node's claim has just begun; None if it is known to have ended."""
 
     async def _pages(self, questions: Sequence[Question]) -> Sequence[Page]:
         """See `Records.read`."""

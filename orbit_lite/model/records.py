@@ -40,6 +40,8 @@ SCHEDULE_DUE = FAILED_RUN_DUE + 1
 QUEUED_RUN_DUES = range(FAILED_RUN_DUE + 2, FAILED_RUN_DUE + 2 + 2**32)
 #: Begins the arguments of the scheduled call that looks after a running run. The run's id follows.
 RECOVERY = '["recover",'
+#: The same for all scheduled calls by which a run or a queue looks after itself. Their order means nothing.
+UPKEEP = (RECOVERY, '["wake",', '["expire",', '["tick"]')
 #: Ends the arguments of a new scheduled call whose time the library has computed from the clock, so that it may be
 #: brought forward if the clock is set back. The store takes it off. To releases up to 0.3.0, it is space after JSON.
 COMPUTED = "\t"

@@ -28,6 +28,7 @@ from orbit_lite._store.postgres.scans import Scan
 from orbit_lite._store.postgres.schema import (
     ANSWERS,
     CALLS,
+    CALLS_BY_NAME,
     DROPPED,
     ENTRIES,
     JOURNALS,
@@ -40,17 +41,17 @@ from orbit_lite._store.postgres.schema import (
     Table,
     Writes,
 )
-from orbit_lite._store.postgres.seen import Seen, SeenRecords
+from orbit_lite._store.postgres.seen import MOST_ROWS, Seen, SeenRecords
 from orbit_lite._store.rows import pack_spaces, unpack_spaces
 from orbit_lite._store.rules import SPAN_MS, Answer, Head, Recent, Record, RecordsState, Result, StoredCall
-from orbit_lite.model import Change
+from orbit_lite.model import Change, Life
 from orbit_lite.model._actor_text import PLAIN, key_of
 from orbit_lite.model._rows import ScanActors
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.records import RECOVERY
+from orbit_lite.model.records import RECOVERY, UNCLAIMED, UPKEEP
 from orbit_proto.orbit import lite
 
-__all__ = ["SCANS", "Excerpt", "Lookup", "rows_of"]
+__all__ = ["SCANS", "Excerpt", "Lookup", "is_upkeep", "rows_of"]
 
 #: A query, and what it looks for: one of its `:keys`, or a tuple with the values `:a`, `:b` and `:c`.
 Lookup: TypeAlias = tuple[str, Any]
@@ -68,6 +69,8 @@ _BY_ID: Final = {
 }
 _HAS_ROW: Final = "SELECT id FROM $schema.actor_rows WHERE id = ANY(:keys::BYTEA[])"
 _CALLS_OF, _CALL_NAMED = CALLS.select("actor_id"), CALLS.select("name_id")
+#: The queries whose empty results the statement checks, with their tables.
+_MAY_LACK: Final = {_CALL_NAMED: CALLS_BY_NAME, _BY_ID[ANSWERS]: ANSWERS, _BY_ID[REPEATED]: REPEATED}
 _RECOVERIES_OF: Final = f"{_CALLS_OF} AND {IS_RECOVERY}"
 #: The position of a column in a row of the calls.
 _NAME_ID: Final = 3
@@ -101,6 +104,11 @@ def _stored_call(row: Row) -> StoredCall:
 
 def _is_recovery(call: lite.RecordedCall) -> bool:
     return call.method == WORKFLOW and call.arguments.startswith(RECOVERY)
+
+
+def is_upkeep(method: str, arguments: str) -> bool:
+    """Return whether a scheduled call is one of UPKEEP."""
+    return method == WORKFLOW and arguments.startswith(UPKEEP)
 
 
 def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, int]) -> Iterator[_Changed]:
@@ -141,6 +149,10 @@ def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[by
         # The rules stop at the first reason. Only if that is a version are the other records worth loading.
         if commit.transaction and any(key_of(one.stored_actor) in loaded and differs(one) for one in commit.changes):
             yield from ((change.stored_actor, change.epoch) for change in commit.changes if differs(change))
+
+
+def _written(writes: Writes, table: Table) -> Iterator[Row]:
+    return chain(writes.get(("insert", table), ()), writes.get(("put", table), ()))
 
 
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
@@ -189,6 +201,10 @@ class Excerpt:
         self._guards: set[bytes] = set()
         self._changes = 0
         self._is_deciding = False  # on an entry
+        self._is_presuming = False
+        #: The records after the entry, and the lives that its claims have begun.
+        self.applied: RecordsState
+        self.lives: dict[str, Life | None] = {}
 
     def state(self) -> RecordsState:
         """Return the records, to answer a query."""
@@ -203,6 +219,7 @@ class Excerpt:
     def presume(self, entry: Entry, seen: SeenRecords) -> None:
         """Assume that the rows are as the entry's commits expect, so that most entries need no read."""
         found, records = self.found, _BY_ID[self._records]
+        self._is_presuming = True
         found[_BY_ID[JOURNALS], key_of(entry.journal)] = ()
         changes = [change for commit in entry.commits for change in commit.changes]
         # A claim and a fill keep the state, so they must know it.
@@ -211,11 +228,30 @@ class Excerpt:
             if commit.transaction:
                 found[_BY_ID[TRANSACTIONS], key_of(commit.transaction)] = ()
         for change in changes:
-            if change.stored_actor not in kept:
-                kept.add(change.stored_actor)
-                if (record := _expected(change, seen)) is not None:
-                    key = key_of(change.stored_actor)
-                    found[records, key] = [(key, change.epoch, change.read, None, b"", *record[2:])]
+            actor = change.stored_actor
+            if change.stored_calls or change.cancelled:
+                self._presume_calls(change, seen)
+            if actor in kept:
+                continue
+            kept.add(actor)
+            key = key_of(actor)
+            if change.epoch == UNCLAIMED:
+                found[records, key] = ()
+                for call in change.answers:
+                    found[_BY_ID[ANSWERS], _key_within(actor, call)] = ()
+            elif (record := _expected(change, seen)) is not None:
+                found[records, key] = [(key, change.epoch, change.read, None, b"", record.index_keys, record.spaces)]
+                for row, exists in record.has_row.items():
+                    found[_HAS_ROW, row] = [()] if exists else ()
+
+    def _presume_calls(self, change: Change, seen: SeenRecords) -> None:
+        """Assume that the calls which a change replaces are as this node wrote them, and that a new actor has none."""
+        for name in (*change.cancelled, *map(itemgetter(0), change.stored_calls)):
+            key = _key_within(change.stored_actor, name)
+            if key in seen.calls:
+                self.add((_CALL_NAMED, key), [seen.calls[key]])
+            elif not change.read:
+                self.found[_CALL_NAMED, key] = ()
 
     def apply(self, entry: Entry, last_number: int) -> tuple[bytes, Writes | None]:
         """Return the reply to an entry, and the writes that apply it; None: it was applied before.
@@ -238,9 +274,15 @@ class Excerpt:
         is_new = author is None or entry.number > author[1]
         self.stale = set(_stale(state, entry, reply, read[self._records])) if is_new else set()
         call_entries = self._call_entries(state.recent, read[CALLS]) if state.recent.calls else {}
+        if entry.claims and is_new and not self.missing:  # answers are read after the record that covers them
+            self._begin_lives(state, entry.claims, read[self._records])
         if self.missing or not is_new:
             return reply, None
+        self.applied = state
         writes: Writes = {("check", table): list(rows.values()) for table, rows in read.items() if rows}
+        for (query, key), rows in self.found.items():
+            if not rows and query in _MAY_LACK:
+                writes.setdefault(("lack", _MAY_LACK[query]), []).append((key,))
         span, before = self.now_ms // SPAN_MS, read[self._records]
         entries = self._changed_entries(state.recent, before, index, span) if self.version > 1 else ()
         others = rows_of(state.recent, index, span, call_entries)
@@ -251,6 +293,12 @@ class Excerpt:
             else:
                 writes.setdefault(("put" if row else "delete", table), []).append(row or (key,))
         return reply, {step: sorted(rows, key=itemgetter(0)) for step, rows in writes.items()}
+
+    def _begin_lives(self, state: RecordsState, claims: Sequence[str], before: Container[bytes]) -> None:
+        for actor in claims:
+            if self._is_presuming and key_of(actor) not in before:
+                self.found[_BY_ID[REPEATED], key_of(actor)] = ()
+            self.lives[actor] = state.life(actor, state.head.index)
 
     def _changed_records(self, state: RecordsState, before: Mapping[bytes, Row]) -> Iterator[_Changed]:
         recent = state.recent
@@ -268,7 +316,7 @@ class Excerpt:
         """Yield the index entries that have changed, and the guards of the unique keys that are taken."""
         taken = set[bytes]()
         for actor, packed in recent.index_keys.items():
-            row = before[key_of(actor)]
+            row = before.get(key_of(actor), _NO_RECORD)
             if (earlier := row[_KEYS] if row[2] else None) != packed:
                 old, new = stored_entries(actor, earlier), stored_entries(actor, packed)
                 yield from ((ENTRIES, entry[0], None) for entry in entry_rows(actor, old - new))
@@ -278,12 +326,36 @@ class Excerpt:
         for guard in taken & self._guards:
             yield TRANSACTIONS, guard, (guard, index, span, None)
 
-    def note_records(self, writes: Writes, seen: SeenRecords) -> None:
-        """Keep the records that a committed entry has loaded or written."""
-        for step in (("check", self._records), ("insert", self._records), ("put", self._records)):
-            for _, epoch, version, _, actor, keys, spaces in writes.get(step, ()):
-                if actor:  # else it was presumed
-                    seen.note(actor.decode(), epoch, version, keys, spaces)
+    def note_written(self, writes: Writes, seen: SeenRecords) -> None:
+        """Keep the records that a committed entry has loaded or written, and its calls of UPKEEP."""
+        before = {row[0]: row for row in writes.get(("check", self._records), ())}
+        after = {row[0]: row for row in _written(writes, self._records)}
+        for key, epoch, version, _, name, keys, spaces in (before | after).values():
+            if name:  # else it was presumed
+                actor = name.decode()
+                has_row = self._known_rows(actor, seen.get(actor), before.get(key, _NO_RECORD)) if spaces else {}
+                seen.note(actor, Seen(epoch, version, keys, spaces, has_row))
+        for row in writes.get(("check", CALLS), ()):
+            seen.calls.pop(row[_NAME_ID], None)
+        for (name_id,) in writes.get(("lack", CALLS_BY_NAME), ()):
+            seen.calls.pop(name_id, None)
+        for row in _written(writes, CALLS):
+            _, call = cast(StoredCall, self.applied.recent.calls[row[0]])
+            if is_upkeep(call.method, call.arguments):  # other nodes change all others too often
+                seen.note_call(row[_NAME_ID], row)
+
+    def _known_rows(self, actor: str, earlier: Seen | None, before: Row) -> dict[bytes, bool]:
+        """Return `Seen.has_row` after the entry. earlier: what was seen. before: the record that the entry found."""
+        is_current = earlier is not None and (earlier.epoch, earlier.version) == (before[1], before[2])
+        known = dict(earlier.has_row) if earlier is not None and is_current else {}
+        recent = self.applied.recent
+        for space in recent.spaces.get(actor, {}).values():
+            rows = recent.rows.get(space.id, {}) if space.size is not None else {}  # the others are not counted
+            if len(known) + len(rows) > MOST_ROWS:
+                return {}
+            for key, value in rows.items():
+                known[space.id + key] = value is not None
+        return known
 
     # ------------------------------------------------------------ the owners of calls; see `presence`
 

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from orbit_lite._store.postgres.keys import digest, digests, past, position
 from orbit_lite._store.postgres.scans import Hit, Scan
-from orbit_lite._store.postgres.seen import SeenRecords
+from orbit_lite._store.postgres.seen import Seen, SeenRecords
 from orbit_lite._store.rows import NO_SPACE, unpack_spaces
 from orbit_lite.converters.records import actor_from_text, actor_to_text
 from orbit_lite.errors import CommitRefused, quote
@@ -57,7 +57,7 @@ class RowRead:
         if record.value != self._spaces:
             self._spaces = record.value or b""
             self._space = unpack_spaces(self._spaces).get(question.space, NO_SPACE)
-            self._seen.note(self._actor, record.epoch, record.version, record.index_keys, self._spaces)
+            self._seen.note(self._actor, Seen(record.epoch, record.version, record.index_keys, self._spaces))
         space = self._space
         if (space.id, space.floor) != (guess.id, guess.floor):
             return None

@@ -21,6 +21,7 @@ from orbit_lite.errors import ConfigurationError, quote
 __all__ = [
     "ANSWERS",
     "CALLS",
+    "CALLS_BY_NAME",
     "DROPPED",
     "ENTRIES",
     "IS_TICK_DUE",
@@ -120,6 +121,7 @@ CALLS: Final = Table(
     },
     ("id", "entry"),
 )
+CALLS_BY_NAME: Final = Table("calls", {"name_id": _BYTES})
 #: These change only together with their actor's record, whose check covers them.
 ANSWERS: Final = Table("answers", TRANSACTIONS.columns)
 REPEATED: Final = Table("repeated", {"id": _BYTES, "span": _NUMBER, "answers": _BYTES})
@@ -147,7 +149,8 @@ LEFT JOIN pg_attribute ON attrelid = typrelid WHERE nspname = '{{}}' AND typname
 
 Row: TypeAlias = Sequence[Any]
 #: check: lock the rows, which must be as they were read. insert: the rows must be new. put: new or not.
-_Step: TypeAlias = tuple[Literal["check", "insert", "put", "delete"], Table]
+#: lack: no row may have these values in the table's first column.
+_Step: TypeAlias = tuple[Literal["check", "lack", "insert", "put", "delete"], Table]
 Writes: TypeAlias = dict[_Step, list[Row]]
 
 
@@ -260,7 +263,9 @@ def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
 
     It also needs `:now_ms`, and the row for `JOURNALS` by the names of its columns.
     """
-    return _entry_text(tuple(writes)), _values(writes)
+    # Each order of the same steps would be another statement to plan. The checks keep theirs, since they take locks.
+    steps = sorted(writes, key=lambda step: () if step[0] == "check" else (step[1].name, step[0]))
+    return _entry_text(tuple(steps)), _values(writes)
 
 
 def import_statement(
@@ -290,6 +295,8 @@ def _entry_text(steps: tuple[_Step, ...]) -> str:
         f" AND (SELECT count(*) FROM {name}) = cardinality(:{name}_id::{table.columns['id']}[])"
         for name, table in checks
     )
+    unchanged += "".join(f" AND NOT EXISTS ({_text(verb, table)})" for verb, table in steps if verb == "lack")
+    changes = [(verb, table) for verb, table in steps if verb not in ("check", "lack")]
     accepted = (
         "INSERT INTO $schema.journals AS known SELECT :id::BYTEA, :number::BIGINT, :span::BIGINT, :reply::BYTEA"
         f" WHERE abs({NOW_MS} - :now_ms::BIGINT) < {MAX_SKEW_MS}{unchanged}"
@@ -298,13 +305,13 @@ def _entry_text(steps: tuple[_Step, ...]) -> str:
     parts = [
         *(f"{name} AS ({_text('check', table)})" for name, table in checks),
         f"accepted AS ({accepted})",
-        *(f"{verb}_{table.name} AS ({_text(verb, table)} RETURNING 1)" for verb, table in steps if verb != "check"),
+        *(f"{verb}_{table.name} AS ({_text(verb, table)} RETURNING 1)" for verb, table in changes),
     ]
     return f"WITH {', '.join(parts)} SELECT 1 FROM accepted"
 
 
 def _text(verb: str, table: Table) -> str:
-    names = {"check": table.checked, "delete": ("id",)}.get(verb, table.columns)
+    names = {"check": table.checked, "lack": [*table.columns][:1], "delete": ("id",)}.get(verb, table.columns)
     columns, target = ", ".join(names), f"$schema.{table.name}"
     arrays = ", ".join(f":{verb}_{table.name}_{name}::{table.columns[name]}[]" for name in names)
     given, if_accepted = f"unnest({arrays}) AS given ({columns})", "EXISTS (SELECT 1 FROM accepted)"
@@ -314,6 +321,8 @@ def _text(verb: str, table: Table) -> str:
         is_same = " AND ".join(f"{name} = given.{name}" for name in names if name != "id")
         newest = f"id BETWEEN given.id AND given.id AND {is_same} ORDER BY id DESC LIMIT 1"
         return f"SELECT 1 FROM {given}, LATERAL (SELECT 1 FROM {target} WHERE {newest} FOR UPDATE) AS kept"
+    if verb == "lack":
+        return f"SELECT 1 FROM {target} WHERE {columns} = ANY({arrays})"
     if verb == "delete":
         return f"DELETE FROM {target} WHERE id = ANY({arrays}) AND {if_accepted}"
     insert = f"INSERT INTO {target} ({columns}) SELECT * FROM {given} WHERE {if_accepted}"

@@ -20,7 +20,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 import random
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -32,7 +34,7 @@ from orbit_lite._store.ports import Counts
 from orbit_lite._store.postgres.authors import Author
 from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.database import Database
-from orbit_lite._store.postgres.excerpt import SCANS, Excerpt
+from orbit_lite._store.postgres.excerpt import SCANS, Excerpt, is_upkeep
 from orbit_lite._store.postgres.presence import IS_OURS, IS_OWN_RECOVERY, Presence
 from orbit_lite._store.postgres.reading import ActorRead, RowRead
 from orbit_lite._store.postgres.scans import Hit
@@ -41,7 +43,7 @@ from orbit_lite._store.postgres.seen import SeenRecords
 from orbit_lite._store.rules import SPAN_MS, RecordsState, Result, StoredCall
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, OrbitError, StateUnavailable
-from orbit_lite.model import AddressableReference, TransactionEnd
+from orbit_lite.model import AddressableReference, Life, TransactionEnd
 from orbit_lite.model._actor_text import actor_to_text, key_of
 from orbit_lite.model._rows import GetRows, Page, Question, ScanRows
 from orbit_lite.telemetry import Sample
@@ -57,6 +59,9 @@ _MARGIN_MS: Final = 60_000 + MAX_SKEW_MS
 #: Attempts to write a conflicting entry before the journal takes over the retries, and the pauses in between.
 _ATTEMPTS: Final = 8
 _PAUSE: Final = Backoff(0.002, longest=0.2, growth=2.0)
+#: The numbers that one step of the sequence has at least, and the seconds for which a node keeps the unused ones.
+_NUMBERS: Final = 100_000
+_NUMBERS_KEPT: Final = 10.0
 #: Seconds for which a read is retried.
 _READ_PATIENCE: Final = 2.0
 #: Maximum lives queued for a check, and maximum remembered as ended.
@@ -103,6 +108,9 @@ class PostgresStore:
         self._check_members = check_members
         self.presence = Presence(str(database))
         self._seen = SeenRecords()
+        self._lives: dict[str, Life | None] = {}  # of the last entry's claims, until they are asked for
+        self._numbers = range(0)  # for scheduled calls
+        self._drawn_at = -math.inf
         self._authors: defaultdict[str, Author] = defaultdict(Author)
         #: Why the records cannot be used yet.
         self.waits = f"this node has not opened {database} yet"
@@ -154,10 +162,9 @@ class PostgresStore:
         entry = read_entry(data)
         author = self._authors[entry.journal]
         entry = entry._replace(journal=author.name_for(entry.journal, entry.number))
-        has_calls = any(change.stored_calls for commit in entry.commits for change in commit.changes)
         for attempt in range(_ATTEMPTS):
             try:
-                excerpt, reply, writes = await self._decide(entry, has_calls=has_calls, presumes=not attempt)
+                excerpt, reply, writes = await self._decide(entry, presumes=not attempt)
             except OrbitError as error:
                 error.executed = Executed.NO
                 raise
@@ -168,10 +175,7 @@ class PostgresStore:
                 if await self.database.writer.run(statement, **values):
                     self.writes += 1
                     author.written = entry.number
-                    if writes and excerpt.version > 1:
-                        excerpt.note_records(writes, self._seen)
-                    if self.on_recorded is not None and (has_calls or entry.updates):
-                        self.on_recorded()
+                    self._note_written(excerpt, writes)
                     await self._end_epochs(excerpt.stale)
                     return reply
             self._conflicts += 1
@@ -179,15 +183,41 @@ class PostgresStore:
                 await asyncio.sleep(_PAUSE.after(attempt, random.random()))
         raise StateUnavailable(f"other nodes keep changing the same rows in {self.database}")
 
-    async def _decide(self, entry: Entry, *, has_calls: bool, presumes: bool) -> tuple[Excerpt, bytes, Writes | None]:
+    def _note_written(self, excerpt: Excerpt, writes: Writes | None) -> None:
+        """Remember what an entry has written. writes: None if an earlier attempt has."""
+        self._lives = excerpt.lives
+        if writes and excerpt.version > 1:
+            excerpt.note_written(writes, self._seen)
+        first_due = 0 if writes is None else excerpt.applied.first_due
+        if self.on_recorded is not None and first_due < math.inf and self.is_soon(first_due):
+            self.on_recorded()
+
+    async def _decide(self, entry: Entry, *, presumes: bool) -> tuple[Excerpt, bytes, Writes | None]:
         """Return the excerpt for an entry, and what its `apply` returns."""
+        calls = [call for commit in entry.commits for change in commit.changes for call in change.stored_calls]
         last_number = 0
-        if has_calls or not presumes:
-            [last_number] = await self.database.read_clock("nextval('$schema.call_numbers')" if has_calls else "0")
+        if calls:
+            has_order = not all(is_upkeep(method, arguments) for _, _, method, arguments, _, _ in calls)
+            last_number = await self._take_numbers(len(calls), must_draw=has_order or not presumes)
+        elif not presumes:
+            await self.database.read_clock()
         excerpt = await self._excerpt_for(entry.version)
         if presumes:
             excerpt.presume(entry, self._seen)
         return excerpt, *await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
+
+    async def _take_numbers(self, count: int, *, must_draw: bool) -> int:
+        """Return a number after which so many are free for scheduled calls.
+
+        Calls of one time are made in the order of their numbers, and only newly drawn ones are above those of all
+        nodes. A failover may set the sequence back; a number that is then in use fails the statement.
+        """
+        is_old = time.monotonic() - self._drawn_at > _NUMBERS_KEPT or self.last_outage >= self._drawn_at
+        if must_draw or is_old or count >= len(self._numbers):
+            [first] = await self.database.read_clock("nextval('$schema.call_numbers')")
+            self._numbers, self._drawn_at = range(first, first + _NUMBERS), time.monotonic()
+        last_number, self._numbers = self._numbers[0], self._numbers[count:]
+        return last_number
 
     async def _excerpt_for(self, version: int) -> Excerpt:
         """Return an excerpt for an entry of this version. Upgrade the schema if it needs that."""
@@ -230,6 +260,13 @@ class PostgresStore:
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """See Store."""
         return await self._patiently(lambda: self._read(question))
+
+    async def _life(self, actor: str, epoch: int) -> Life | None:
+        """See Store."""
+        life = self._lives.pop(actor, None)
+        if life is not None and life.epoch == epoch:
+            return life
+        return await self.read(lambda state: state.life(actor, epoch))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
         """See Store."""
