@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
-from benchmarks.actors import burst, commit, durable, live, queues, rows, shards, tasks, workflows
+from benchmarks.actors import actors, burst, commit, durable, live, queues, rows, shards, tasks, workflows
 from benchmarks.cluster import containers, failover, join
 from benchmarks.network import balancing, costs, drop_in, first_reply, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
@@ -90,6 +90,12 @@ def against(scenario: str, case: str, other: str, metric: str = "calls_per_s") -
         return ratio_of(ours, theirs)
 
     return figure
+
+
+def _actor_stream_targets() -> Iterator[Target]:
+    for side, metric in (("node", "server_us"), ("client", "client_us")):
+        cpu = against("actors", actors.ON_STREAM.text, actors.OWN_PROTOCOL.text, metric)
+        yield Target(f"{side} CPU of a call on Orbit-RS's stream, against orbit.lite.Actors", cpu, 2.5, 1, more=False)
 
 
 def _balancing_targets() -> Iterator[Target]:
@@ -250,7 +256,7 @@ def targets(pypy: str) -> Iterator[Target]:
         yield Target(f"actor calls, 16 in flight, {text}, against Ray", beside, least, goal)
     alone = value("actors", "at the node that is asked, 1 in flight", "p50_us")
     yield Target("actor call, 1 in flight, p50", alone, 300, 200, more=False, unit="µs")
-    yield from directory_targets()
+    yield from chain(_actor_stream_targets(), directory_targets())
     yield from durable_targets()
     yield from _row_targets()
     yield from _live_targets()

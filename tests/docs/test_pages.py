@@ -10,6 +10,7 @@ The word behind a block's fence says what it is:
     toml            settings, which `orbit-lite config` must accept
     json            data, which must parse
     yaml            a configuration of Prometheus, or probes of Kubernetes
+    rust            a program for Orbit-RS, which no test builds
     text            nothing to run: output, a picture
 
 With a name, as in `toml node.toml`, a block is saved. Readers do not see the name: say it in the text, too.
@@ -138,7 +139,7 @@ def follow(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
             json.loads(code)
         elif language == "yaml":
             check(reader, place, code)
-        else:
+        elif language != "rust":
             assert language == "text", f"{place}: write behind the fence what the block is, see {Path(__file__).name}"
             assert not is_program(code), f"{place}: this can run, so it is no `text`"
 

@@ -35,6 +35,10 @@ NO_STORAGE = (
     "`directory` keeps no state, and this node has no place for states and transactions. Give all nodes "
     "--state postgresql://…, or start the first one with --new-cluster and the others with --join"
 )
+_NO_LOG = (
+    "this node saves no state in its data_dir, because with `seed_nodes` it founds no cluster. List Orbit-RS nodes as "
+    "`partners` instead, or start the first node with --new-cluster and the others with --join"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +56,7 @@ class MemoryStorage(Storage):
         self._directory = directory
         self._is_refused = node.config.directory is not None
         self._is_own = memory is None
+        self._ignores_folder = self._is_own and node.config.data_dir is not None
         self._registry = node.registry
         self._has_warned = False
         machine = self.store = self._machine = RecordsMachine() if memory is None else memory.machine
@@ -74,8 +79,10 @@ class MemoryStorage(Storage):
         hosted = filter(None, map(self._registry.get, self._registry.types))
         names = [actor_type.name for actor_type in hosted if actor_type.state is not None]
         names = [name for name in names if name != QUEUE_TYPE]
-        if names:
-            self._has_warned = True
+        self._has_warned = bool(names)
+        if names and self._ignores_folder:
+            _log.warning("calls of %s will be refused: %s", quote(", ".join(names)), _NO_LOG)
+        elif names:
             _log.warning(
                 "the state of actors is in memory, and is lost when the node ends: set data_dir to keep it "
                 "(`serve --data-dir DIR`). These types are durable: %s",
@@ -83,7 +90,7 @@ class MemoryStorage(Storage):
             )
 
     def _check_alone(self) -> None:
-        """Raise ConfigurationError if the node knows others: each would have records of its own."""
+        """Raise ConfigurationError if the user expects the state on disk, or if other nodes have their own records."""
         if self._is_refused:
             raise ConfigurationError(NO_STORAGE)
         if len(self._directory.members()) > 1:
@@ -91,6 +98,8 @@ class MemoryStorage(Storage):
                 "actors with a durable `state` need consensus when there are several nodes: start the first one with "
                 "--new-cluster and the others with --join"
             )
+        if self._ignores_folder:
+            raise ConfigurationError(_NO_LOG)
         if self._is_own and not self._machine.applied_index:
             self._warn_of_durable_types()  # they were registered after the start
 

@@ -142,7 +142,8 @@ class NodeConfig(Config):
     Raft announce themselves to each other."""
 
     partners: Mapping[NodeId, str] = setting(dict, SEEDS, key="cluster.partners")
-    """Nodes of other clusters, with their endpoints, that take part in transactions with this one; see `placement`."""
+    """Nodes outside this cluster, with their endpoints: those that take part in its transactions, and Orbit-RS nodes
+    whose actors it calls. See `placement`."""
 
     state: str | None = setting(None, DATABASE, key="cluster.state")
     """The database for the state of durable actors, as `postgresql://USER@HOST/DATABASE`. It must be the same on all
