@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, BlockingClient, actor, workflow
+from tests import needs
 from tests.admin.page.test_page import EVIL, browser
 
 httpx = pytest.importorskip("httpx2")
@@ -29,7 +30,7 @@ SERVERS = {
 
 
 class Example:
-    def __init__(self, stack, program, folder, server, ports, *, actors=None, app=None):
+    def __init__(self, stack, program, folder, server, ports, *, actors=None, app=None, serve=None):
         name = program.name
         self._stack, self._folder = stack, folder
         grpc_port, port = self._ports = ports
@@ -41,7 +42,7 @@ class Example:
             "HOME": str(folder),  # gunicorn keeps a socket there
         }
         options = f"--no-config --data-dir data -p {grpc_port} --http-port off"
-        self._serve = f"orbit_lite serve --actors {actors or name} {options}"
+        self._serve = f"{serve or f'orbit_lite serve --actors {actors or name}'} {options}"
         self.node = self._start(self._serve, grpc_port)
         self._start(f"{SERVERS[server].format(port)} {app or f'{name}:app'}", port)
         self.url = f"http://127.0.0.1:{port}"
@@ -89,7 +90,7 @@ def test_an_example_is_short(name):
     "command",
     [
         "pytest -p no:cacheprovider test_shop.py",
-        "django test signup --settings signup.settings",
+        pytest.param("django test signup --settings signup.settings", marks=[pytest.mark.django6, needs.django_tasks]),
     ],
     ids=["shop", "signup"],
 )
@@ -145,14 +146,37 @@ def test_the_shop_takes_stock_once_if_its_node_is_killed_during_commit(start, po
         assert admin.run("select stock from goods") == [[3], [3]]
 
 
+@pytest.fixture
+def sign_up(start, tmp_path, monkeypatch):
+    """Return a function that starts the signup of a folder, and returns that example and the id of a new user."""
+
+    def start_and_post(folder, **options):
+        monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "signup.settings")
+        subprocess.run([sys.executable, "-m", "django", "migrate", "--pythonpath", folder], cwd=tmp_path, check=True)
+        example = start(folder / "signup", "gunicorn", app="django.core.wsgi:get_wsgi_application()", **options)
+        return example, example.web.post("/users", data={"name": "ann", "email": "ann@example.com"}).json()["id"]
+
+    return start_and_post
+
+
+@pytest.mark.slow
+@pytest.mark.django6
+@pytest.mark.timeout(300)
+@needs.django_tasks
+def test_django_starts_a_task_on_a_real_node(sign_up, capfd):
+    sign_up(EXAMPLES, serve="django orbit_serve")
+    output = ""
+    while "Hello, ann!" not in output:
+        time.sleep(1)
+        output += capfd.readouterr().out
+    assert "To: ann@example.com" in output
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_django_starts_a_task_on_a_real_node(start, tmp_path, monkeypatch):
-    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "signup.settings")
-    subprocess.run([sys.executable, "-m", "django", "migrate", "--pythonpath", EXAMPLES], cwd=tmp_path, check=True)
-    app = "django.core.wsgi:get_wsgi_application()"
-    example = start(EXAMPLES / "signup", "gunicorn", actors="signup.node:setup", app=app)
-    user_id = example.web.post("/users", data={"name": "ann", "email": "ann@example.com"}).json()["id"]
+def test_the_signup_of_release_040_starts_a_workflow(sign_up):
+    [folder] = [folder for folder in RELEASED if folder.parent.name == "fb29e538"]
+    example, user_id = sign_up(folder, actors="signup.node:setup")
 
     @actor("Member")
     class Member:

@@ -1,17 +1,8 @@
 from django.contrib.auth.models import User
+from django.tasks import task
 
-from orbit_lite import ActorContext, actor, workflow
 
-
-def send_mail(user_id: int, subject: str) -> None:
+@task
+def welcome(user_id: int) -> None:
     user = User.objects.get(pk=user_id)
-    user.email_user(subject, f"Hello, {user.username}!")
-
-
-@actor("Member")
-class Member:
-    context: ActorContext
-
-    @workflow
-    async def welcome(self, user_id: int) -> None:
-        await self.context.step("mail", send_mail, user_id, subject="Welcome", retries=5)
+    user.email_user("Welcome", f"Hello, {user.username}!")

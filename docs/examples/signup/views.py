@@ -6,18 +6,15 @@ from django.http import HttpRequest, JsonResponse
 from django.urls import path
 from django.views.decorators.http import require_POST
 
-from orbit_lite import BlockingClient
-from signup.tasks import Member
-
-orbit = BlockingClient()
+from signup.tasks import welcome
 
 
 @require_POST
 @transaction.atomic
 def sign_up(request: HttpRequest) -> JsonResponse:
     user, is_new = User.objects.get_or_create(username=request.POST["name"], defaults={"email": request.POST["email"]})
-    # Before the commit, the task would not find its user. With the id, a repeated request starts no second run.
-    transaction.on_commit(partial(orbit.launch, orbit.actor(Member, user.pk).welcome, user.pk, id="welcome"))
+    if is_new:
+        transaction.on_commit(partial(welcome.enqueue, user.pk))  # before the commit, the task would not find its user
     return JsonResponse({"id": user.pk}, status=201 if is_new else 200)
 
 

@@ -1,0 +1,151 @@
+"""Real nodes host groups, launches find them, and operators see each job by its name."""
+
+import json
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from orbit_lite import InvocationFailed, Jobs, OrbitNode
+from orbit_lite.cli.main import main
+from tests import needs
+
+TASKS = """
+import os, time
+from decimal import Decimal
+from orbit_lite import Jobs, Queue
+
+jobs = Jobs("shop")
+gpu = Jobs("gpu")
+
+@jobs.job(queue=Queue("mail", concurrency=2))
+def send(to: str, *, lang: str = "en") -> str:
+    return f"{to}/{lang}"
+
+@jobs.job
+def node_pid():
+    return os.getpid()
+
+@jobs.job(subprocess=True)
+def convert(amount: Decimal) -> tuple[Decimal, bool]:
+    return 2 * amount, node_pid.launch_sync().result() != os.getpid()
+
+@jobs.job(subprocess=True, timeout=1)
+async def hang():
+    time.sleep(1_000)
+
+@gpu.job
+def train(): ...
+"""
+
+
+@pytest.fixture(autouse=True)
+def port(tmp_path, monkeypatch, reserve_port):
+    port = reserve_port()
+    (tmp_path / "tasks.py").write_text(TASKS, encoding="utf-8")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("ORBIT_ENDPOINT", f"http://127.0.0.1:{port}")
+    return port
+
+
+@contextmanager
+def serving(port, options):
+    command = [sys.executable, *f"-m orbit_lite serve --no-config --json -p {port} {options}".split()]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        try:
+            yield json.loads(process.stdout.readline())
+        finally:
+            process.kill()
+
+
+def python(program):
+    done = subprocess.run([sys.executable, "-c", f"from tasks import *\n{program}"], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout.strip()
+
+
+async def test_a_launch_goes_to_the_embedded_node_that_hosts_its_job():
+    first, second = Jobs("first"), Jobs("second")
+    one = first.job(name="number")(lambda: 1)
+    two = second.job(name="number")(lambda: 2)
+    async with OrbitNode(port=0, actors=[first]), OrbitNode(port=0) as other:
+        other.register(second)
+        assert [await one.run(), await two.run()] == [1, 2]
+
+
+async def test_no_start_is_delayed_while_a_rollback_is_possible():
+    jobs = Jobs("shop")
+    job = jobs.job(name="number")(lambda: 1)
+    async with OrbitNode(port=0, actors=[jobs], compatible_with="0.4.0"):
+        with pytest.raises(InvocationFailed, match="upgrade is finished"):
+            await job.using(after="1m").launch()
+        assert await job.run() == 1
+
+
+@pytest.mark.slow
+def test_operators_see_a_job_by_its_name(port, reserve_port, capsys):
+    def orbit_lite(command):
+        assert main(command.split()) == 0
+        return capsys.readouterr().out
+
+    with serving(port, f"--actors tasks:jobs --http-port {reserve_port()}") as node:
+        python("send.launch_sync('ann').result(); send.using(id='later', after='1d').launch_sync('bob', lang='de')")
+        assert "gpu.train" not in orbit_lite("nodes --json")
+        assert "shop.send:later" in orbit_lite("workflows list --type shop.send --status queued")
+        assert "queued until" in orbit_lite("workflows show shop.send later later")
+        with build_opener(ProxyHandler({})).open(f"{node['http_url']}/metrics") as metrics:
+            assert b'orbit_workflow_runs_started_total{workflow="shop.send.run"} 1' in metrics.read()
+
+        check = [sys.executable, "-m", "orbit_lite", "actors", "check", "--actors"]
+        assert subprocess.run([*check, "tasks"]).returncode == 0
+        Path("changed.py").write_text(TASKS.replace("to: str", "to: int"), encoding="utf-8")
+        assert (
+            "shop.send:later, run 'later'" in subprocess.run([*check, "changed"], capture_output=True, text=True).stdout
+        )
+
+
+FORKING = """
+import asyncio
+for name in ("before the first use", "after it"):
+    if not os.fork():
+        print(send.launch_sync(name).result(), asyncio.run(send.run("async")), flush=True)
+        os._exit(0)
+    os.wait()
+    for number in range(12):  # they reach both shards
+        node_pid.using(id=number).launch_sync().result()
+train.launch_sync().result()
+"""
+
+
+@pytest.mark.slow
+@needs.fork
+def test_forked_processes_launch_on_a_node_with_shards(port):
+    with serving(port, "--actors tasks --shards 2 --http-port off"):
+        assert python(FORKING).splitlines() == ["before the first use/en async/en", "after it/en async/en"]
+
+
+IN_WORKERS = """
+import asyncio
+from orbit_lite import InvocationFailed, OrbitNode
+
+async def main():
+    async with OrbitNode(port=0, actors=[jobs], {}):
+        print(await asyncio.to_thread(lambda: convert.launch_sync(Decimal("1.5")).result()))
+        try:
+            await hang.run()
+        except InvocationFailed as error:
+            print(error)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "new_cluster=True, secure=True, data_dir='data'"], ids=["plain", "tls"])
+def test_a_job_in_a_subprocess_launches_on_its_own_node_and_has_a_hard_limit(options):
+    result, error = python(IN_WORKERS.format(options)).splitlines()
+    assert result == "(Decimal('3.0'), True)"
+    assert "TimeoutError" in error
