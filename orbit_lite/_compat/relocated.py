@@ -247,8 +247,11 @@ MOVED_NAMES = {
     "rpc.deadline": {"orbit_lite.rpc.context": "Scope current_deadline current_scope=_scope deadline_scope"},
     "rpc.handover": {"orbit_lite.rpc.client.handover": "Inbox=FromThread Outbox=ToThread"},
     "rpc.link.carrier": {"orbit_lite.rpc.link.connection": "Carrier=Connection"},
+    "rpc.link.waiting": {"orbit_lite.rpc.link._budget": "Backlog Load"},
+    "rpc.method": {"orbit_lite._compat.rpc": "wrapped_method"},
     "rpc.server": {"orbit_lite.rpc": "DrainResult Server"},
     "rpc.unary": {"orbit_lite.rpc.client.target": "UnaryMethod"},
+    "rpc.waiting": {"orbit_lite.rpc.link._budget": "Backlog"},
     "security.registrar": {"orbit_lite.raft": "Log=RaftConsensus"},
     "services": {
         "orbit_lite._compat.reports": "EndpointReport MethodReport TransportReport",

@@ -25,6 +25,10 @@ class WithOwnTarget:
         return getattr(self._caller, name)
 
 
+def wrapped_method(handler: Callable[..., object]) -> None:
+    """Return None, which says that the handler itself must be called."""
+
+
 def connection_pool(
     new: Callable[..., None],
     self: ConnectionPool,

@@ -1,4 +1,4 @@
-"""Tasks and futures that cost PyPy's garbage collector no more than other objects.
+"""PyPy's garbage collector and finalizers: objects that avoid them, and waits that depend on them.
 
 An object with `__del__`, or a weak reference with a callback, survives until a major collection, and so does all that
 it refers to. The collector then orders these objects in one step, whose length no setting limits. With one for each
@@ -8,8 +8,13 @@ call, a server loses half of its rate and pauses for over 100 ms.
 from __future__ import annotations
 
 import asyncio
+import gc
 import sys
+from collections.abc import Callable
+from contextvars import Context
+from time import monotonic
 from typing import Any, Final, TypeVar, cast
+from weakref import WeakValueDictionary
 
 from orbit_lite.fast import FAST, IS_KNOWN_PYTHON
 
@@ -19,6 +24,13 @@ _T = TypeVar("_T")
 AVOIDS_FINALIZERS: Final = (
     FAST and IS_KNOWN_PYTHON and sys.implementation.name == "pypy" and asyncio.Task.__module__ == "asyncio.tasks"
 )
+#: Whether an object that nothing refers to stays until the garbage collector runs.
+FINALIZES_LATE: Final = sys.implementation.name != "cpython"
+#: Seconds that a queue stands still before a collection. They double while that does not help, up to the second value.
+_STUCK: Final = 0.25
+_LONGEST_STUCK: Final = 8.0
+#: The pause between two such collections, as a multiple of the time that the first took.
+_REST: Final = 10
 
 
 class _Blank:
@@ -30,3 +42,44 @@ def without_finalizer(cls: type[_T]) -> _T:
     blank: Any = _Blank()  # PyPy looks for `__del__` only when it allocates an object
     blank.__class__ = cls
     return cast(_T, blank)
+
+
+def collect_while_stuck(first_waiter: Callable[[], object]) -> None:
+    """Collect garbage while a queue of calls stands still. first_waiter: returns its head, or None if it is empty.
+
+    A loop that was left by `break` keeps its stream until its iterator is finalized. A program that waits for a stream
+    allocates nothing, so PyPy would never do that.
+    """
+    if FINALIZES_LATE:
+        key = id(asyncio.get_running_loop()), first_waiter
+        if key not in _watches:
+            _watches[key] = _Watch(key)
+
+
+class _Watch:
+    """Looks at one queue until it is empty. Only its timer keeps it alive."""
+
+    rests_until = 0.0  # for all queues of the process
+
+    def __init__(self, key: tuple[int, Callable[[], object]]) -> None:
+        self._key = key
+        _, self._first_waiter = key
+        self._look_after(_STUCK)
+
+    def _look_after(self, delay: float) -> None:
+        asyncio.get_running_loop().call_later(delay, self._look, self._first_waiter(), delay, context=Context())
+
+    def _look(self, before: object, delay: float) -> None:
+        first = self._first_waiter()
+        began = monotonic()
+        if first is None:
+            del _watches[self._key]
+        elif first is not before or began < _Watch.rests_until:
+            self._look_after(_STUCK)
+        else:
+            gc.collect()
+            _Watch.rests_until = monotonic() + _REST * (monotonic() - began)
+            self._look_after(min(2 * delay, _LONGEST_STUCK))
+
+
+_watches: WeakValueDictionary[object, _Watch] = WeakValueDictionary()

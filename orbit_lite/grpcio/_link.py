@@ -129,7 +129,6 @@ class _Pool(ConnectionPool):
         known = super().hold(endpoint)
         known.is_optional = True
         known.dialer.server_hostname, known.dialer.http2 = self._settings.host, self._settings.http2
-        known.dialer.stall_timeout = None  # as in grpcio
         return known
 
 

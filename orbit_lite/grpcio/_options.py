@@ -10,7 +10,7 @@ from orbit_lite.grpcio._interfaces import Compression
 from orbit_lite.grpcio._metadata import text_of
 from orbit_lite.grpcio._threads import log
 from orbit_lite.http2.http2_config import Http2Config
-from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE, MIB, SHORTEST_KEEP_ALIVE
+from orbit_lite.rpc.rpc_config import LARGEST_MESSAGE, MAX_WAITING, MIB, SHORTEST_KEEP_ALIVE
 from orbit_lite.rpc.wire.compression import DEFLATE, GZIP, HAS_GZIP
 
 #: The value that stands for no limit.
@@ -42,6 +42,7 @@ class Options:
         named = {text_of(name): value for name, value in reversed(list(options or ()))}  # the first one counts
         # Other names are not gRPC's. Firestore passes `Authorization` to its emulator, which grpcio ignores, too.
         self._left = {name: value for name, value in named.items() if name.startswith("grpc.")}
+        self._max_waiting = named.get("orbit_lite.max_waiting", MAX_WAITING)
         self.max_send = self._size("max_send_message_length", -1)
         self.max_receive = self._size("max_receive_message_length", 4 * MIB)
         default = self.number("default_compression_algorithm", 0)
@@ -79,6 +80,7 @@ class Options:
             "keep_alive_interval": self.limit("keepalive_time_ms", keep_alive, SHORTEST_KEEP_ALIVE),
             "keep_alive_timeout": self.seconds("keepalive_timeout_ms", 20_000),
             "max_message_size": LARGEST_MESSAGE,
+            "max_waiting": self._max_waiting,
         }
 
     def http2(self, **others: Any) -> Http2Config:
@@ -89,7 +91,6 @@ class Options:
             max_header_fields=min(size // 32 + 1, 1 << 20),
             max_continuations=size // 16384 + 8,
             adaptive_window=bool(self.number("http2.bdp_probe", 1)),
-            connection_window=256 * MIB,  # streams that nobody reads must not stop the others
             **others,
         )
 

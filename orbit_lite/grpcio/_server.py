@@ -29,7 +29,7 @@ from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
 from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, shared_loop
 from orbit_lite.rpc.client.handover import PATIENCE
 from orbit_lite.rpc.method import Cardinality, method_of
-from orbit_lite.rpc.rpc_config import MIB, ServerConfig
+from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server import serving
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.routes import Route
@@ -69,9 +69,7 @@ def _config_of(options: Options) -> ServerConfig:
         max_connection_idle=options.limit("max_connection_idle_ms"),
         max_connection_age=options.limit("max_connection_age_ms"),
         max_connection_age_grace=options.limit("max_connection_age_grace_ms"),
-        stall_timeout=None,
         max_queue_time=None,
-        max_unsent=256 * MIB,
     )
 
 

@@ -48,6 +48,7 @@ class Connection:
         "_frame_at",
         "_frame_end",
         "_frames_sent",
+        "_is_sparing",
         "_joinable",
         "_lending",
         "_next_id",
@@ -108,7 +109,8 @@ class Connection:
         self.budgets = Budgets(config, now)
         self.memory = memory or HeaderMemory(config.max_header_list_size, config.max_header_fields)
         self.encoder = HeaderEncoder(self.memory)
-        #: When our latest SETTINGS were sent; None once they are acknowledged.
+        #: When our first SETTINGS were sent; None once they are acknowledged. Later ones have no time limit, since
+        #: their acknowledgement may wait behind megabytes on a slow link.
         self.settings_sent: float | None = now
         #: Highest id of the peer's streams, including refused ones.
         self.highest_inbound = 0
@@ -130,6 +132,7 @@ class Connection:
 
         self._next_id = 1 if client else 2
         self._lending: Lending | None = None  # most connections need none
+        self._is_sparing = False  # see `spare`
         self._opening: ReadyBlock | None = None  # first block of the last whole request or response
         self._closing: ReadyBlock | None = None  # trailers of the last whole response
         self._joinable = 0  # the stream whose DATA frame at the end of `out` may grow
@@ -396,13 +399,32 @@ class Connection:
 
     def consumed(self, stream: Stream, size: int) -> None:
         """Let the peer send `size` more bytes, since the application has read as many."""
+        self.credit(stream, size)
+        self.took(size)
+
+    def credit(self, stream: Stream, size: int) -> None:
+        """Return `size` bytes to the stream's window after `took`, for a reader that borrows nothing."""
         if stream.can_receive:
             stream.unreturned += size
-            if stream.unreturned * 2 >= self.stream_window:
+            if stream.unreturned * 2 >= (DEFAULT_WINDOW if self._is_sparing else self.stream_window):
                 self._widen(stream, stream.unreturned)
-        self.unreturned += size
-        if self.unreturned * 2 >= self.connection_window:
-            self.give_back()
+
+    def spare(self, is_sparing: bool) -> None:
+        """Begin or stop to offer small windows, since memory is short.
+
+        With a request_budget, windows stop growing and messages borrow one at a time. Otherwise the windows of all
+        streams shrink. The larger windows are still honoured, since the peer may have queued DATA for them.
+        """
+        self._is_sparing = is_sparing
+        if self.config.request_budget is None:
+            window = DEFAULT_WINDOW if is_sparing else self.stream_window
+            self.out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
+            for stream in filter(None, self.streams.values()):
+                self.credit(stream, 0)
+
+    def _unlendable(self) -> int:
+        """Return the bytes of the request_budget that cannot be lent."""
+        return (self.config.request_budget or 0) if self._is_sparing else self.held * self.stream_window
 
     def took(self, size: int) -> None:
         """Return `size` bytes to the connection's window, but not yet to their stream's: see `reopen`."""
@@ -422,7 +444,7 @@ class Connection:
         if stream.unreturned * 2 >= window and stream.can_receive:
             if self._wished_window > window:
                 lending = self._lending = lending or Lending(self.config.request_budget)
-                stream.unreturned += lending.stretch(stream.id, self._wished_window - window, self.held * window)
+                stream.unreturned += lending.stretch(stream.id, self._wished_window - window, self._unlendable())
             self._widen(stream, stream.unreturned)
 
     def expect(self, stream: Stream, size: int) -> None:
@@ -436,7 +458,7 @@ class Connection:
         short = min(short, LARGEST_WINDOW - stream.receive_window)
         if short > 0:
             lending = self._lending = self._lending or Lending(self.config.request_budget)
-            if lending.ask(stream.id, short, self.held * self.stream_window):
+            if lending.ask(stream.id, short, self._unlendable()):
                 self._widen(stream, short, lent=True)
 
     def is_held_up(self, stream: Stream) -> bool:
@@ -446,7 +468,7 @@ class Connection:
     def _lend(self) -> bool:
         """Grant waiting loans while there is room. Return whether any was granted."""
         lending, served = self._lending, False
-        while lending is not None and (granted := lending.next(self.held * self.stream_window)) is not None:
+        while lending is not None and (granted := lending.next(self._unlendable())) is not None:
             stream_id, size = granted
             stream = self.streams.get(stream_id)
             if stream is None or not stream.can_receive:
@@ -506,8 +528,8 @@ class Connection:
         self._wished_window = window
         if self.config.request_budget is None:
             self.stream_window = window
-            self.out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
-            self.settings_sent = self.now
+            if not self._is_sparing:
+                self.out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
             for stream in filter(None, self.streams.values()):
                 stream.receive_window += change
         whole = max(self.connection_window, min(4 * window, 2 * self.config.largest_window, LARGEST_WINDOW))

@@ -37,8 +37,8 @@ class Http2Config(Config):
     the rest. A single message may exceed the budget."""
 
     connection_window: int = size(4 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
-    """The initial flow-control window of a whole connection. Keep it larger than `stream_window`, so that one slow
-    reader does not stop the other streams."""
+    """The initial flow-control window of a whole connection: the bytes that may be on their way. It reopens as they
+    arrive, whether they are read or not."""
 
     largest_window: int = size(16 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
     """Largest size to which adaptive_window may raise the windows."""

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Awaitable, Callable, Hashable
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
-from orbit_lite import _compat
+from orbit_lite import _compat, _lazy
 from orbit_lite.rpc.wire.serialization import encoder
 
-__all__ = ["UNARY", "Cardinality", "CardinalityLike", "Method", "wrapped_method"]
+__all__ = ["UNARY", "Cardinality", "CardinalityLike", "Method"]
 
 
 class _Sides(NamedTuple):
@@ -105,18 +105,4 @@ def _remembered(path: str, cardinality: CardinalityLike, request_type: type, rep
 method_of: Callable[[str, CardinalityLike, type, type], Method] = _remembered
 
 
-def wrapped_method(handler: Callable[..., object]) -> Callable[[Any], Awaitable[Any]] | None:
-    """Return the service method that betterproto's unary handler wraps, or None.
-
-    Such a handler `__rpc_name` receives the request, awaits `self.name(request)` and sends the result. The names that
-    its code refers to prove that it does nothing else. A server that calls the method itself saves three coroutines a
-    call.
-    """
-    name = getattr(handler, "__name__", "")
-    code = getattr(handler, "__code__", None)
-    service = getattr(handler, "__self__", None)
-    method = name.removeprefix("__rpc_")
-    if code is None or method == name or code.co_names != ("recv_message", method, "send_message"):
-        return None
-    found: Callable[[Any], Awaitable[Any]] | None = getattr(service, method, None)
-    return found
+_lazy.offer(__name__)

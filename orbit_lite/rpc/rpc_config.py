@@ -1,7 +1,7 @@
 """Settings of the transport. Durations are seconds.
 
-`TransportConfig` has the fields and defaults of Orbit-RS, and `attempt_timeout`. `RetryConfig`, `PoolConfig` and
-`ServerConfig` hold what is constant or missing in Orbit-RS.
+`TransportConfig` has the fields and defaults of Orbit-RS, `attempt_timeout` and `max_waiting`. `RetryConfig`,
+`PoolConfig` and `ServerConfig` hold what is constant or missing in Orbit-RS.
 """
 
 from __future__ import annotations
@@ -36,6 +36,8 @@ MIB = 1 << 20
 LARGEST_MESSAGE = (1 << 32) - 1
 #: Servers treat a client that pings more often than this as an attacker (gRFC A8).
 SHORTEST_KEEP_ALIVE = 10.0
+#: The default budget of memory of a server, a pool or a channel.
+MAX_WAITING = 256 * MIB
 COMPRESSION = optional(choice({"gzip": "gzip"}))
 #: The balancing policies by their names here and in gRPC.
 POLICIES = {
@@ -101,6 +103,10 @@ class TransportConfig(Config):
     """Time after which a pool cancels an attempt and retries the call; None = never. It applies only to transaction
     messages and idempotent unary calls, and never to their last attempt. Actor calls, and methods that are hedged or
     have a retryPolicy, ignore it."""
+
+    max_waiting: int = size(MAX_WAITING, 1, 1 << 50)
+    """Maximum bytes of replies that have arrived and wait to be read, in a whole pool or channel. Above this, the
+    largest stream on the connection that holds most fails with RESOURCE_EXHAUSTED."""
 
 
 def toward_nodes(config: TransportConfig) -> TransportConfig:
@@ -253,11 +259,11 @@ class ServerConfig(Config):
     tcp_keepalive: float | None = seconds(10.0, 1.0, 32767.0, none="off")
     """Idle time after which the operating system probes a TCP connection; None = it does not."""
 
-    stall_timeout: float | None = seconds(30.0, 0.1, none="off")
-    """Time that a reply waits for a client that does not read, before the server resets the call; None = for ever
-    (CVE-2019-9511)."""
+    stall_timeout: float | None = seconds(None, 0.1, none="off")
+    """Time that a reply waits for a client that does not read, before the server resets the call; None = for ever. A
+    client that reads slowly can look the same for minutes."""
 
-    receive_timeout: float | None = seconds(30.0, 0.1, none="off")
+    receive_timeout: float | None = seconds(None, 0.1, none="off")
     """Time in which a request's message must arrive after its first byte; None = no limit. Each 4 KiB that arrive add
     one second. For a unary request, the time runs from the start of the call."""
 
@@ -265,15 +271,15 @@ class ServerConfig(Config):
     """Maximum bytes of partly received requests on one connection. Each call starts with an equal share, by default
     128 KiB, and larger messages take turns to use the rest. A single message may exceed the limit."""
 
-    max_unsent: int = size(2 * MIB, 1, LARGEST_MESSAGE)
+    max_unsent: int | None = size(None, 1, LARGEST_MESSAGE, none="auto")
     """Maximum bytes of replies that may wait on one connection for the client to read them. Above this, new calls on
     that connection wait before their handler starts, and are refused after `stall_timeout`. Replies of handlers that
-    are already running are kept."""
+    are already running are kept. By default only unary replies count, up to an eighth of what `max_waiting` has
+    left."""
 
-    max_waiting: int = size(256 * MIB, 1, 1 << 50)
-    """Maximum bytes of partly received requests and unread replies, on all connections together. Above this, the server
-    closes the connections whose clients have stalled for over a second, the slowest first. Further replies that would
-    have to wait fail with RESOURCE_EXHAUSTED."""
+    max_waiting: int = size(MAX_WAITING, 1, 1 << 50)
+    """Maximum bytes of requests and replies that wait to be completed or read, on all connections together. Above
+    this, the largest stream on the connection that holds most fails with RESOURCE_EXHAUSTED (CVE-2019-9511)."""
 
     max_queue_time: float | None = seconds(1.0, 0.001, 3600.0, none="off")
     """How long calls may wait for the event loop; None = no limit. If calls keep waiting longer, the server refuses the

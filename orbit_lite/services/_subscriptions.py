@@ -23,10 +23,8 @@ from orbit_lite.errors import (
     DrainingError,
     OrbitError,
     Status,
-    SubscriberTooSlow,
 )
 from orbit_lite.model import InvocationRequest
-from orbit_lite.model._limits import LONGEST_STALL
 from orbit_lite.model._updates import Kind, Topic, Update
 from orbit_lite.model.messages import EVENTS_METHOD
 from orbit_lite.rpc import Cardinality, ConnectionPool, ServerCall, Unimplemented, deadline_scope, status_of
@@ -85,10 +83,7 @@ class SubscriptionsService(lite.SubscriptionsBase):
                         wire = update.wire = update.wire or _write_update(update)
                         if call._send_if_room(wire):
                             continue
-                        if call.stream.h2.send_window > len(wire) + 5:  # with gRPC's prefix
-                            await call.send_message(wire)
-                        else:
-                            await _send_slowly(call, wire)
+                        await call.send_message(wire)
         except OrbitError as error:
             for_subscriber(error)
             raise
@@ -149,15 +144,6 @@ def _send_now(call: ServerCall[bytes, bytes], updates: Sequence[Update]) -> int:
     except OrbitError:  # `send_message` raises it again, in the call's own task
         pass
     return sent
-
-
-async def _send_slowly(call: ServerCall[bytes, bytes], wire: bytes) -> None:
-    error = SubscriberTooSlow(f"this subscriber is too slow: it has taken no update in {LONGEST_STALL:g} s")
-    timer = asyncio.get_running_loop().call_later(LONGEST_STALL, _end, call, error, context=Context())
-    try:
-        await call.send_message(wire)
-    finally:
-        timer.cancel()
 
 
 def _read_topic(data: bytes, *, is_watch: bool) -> tuple[Topic, int]:

@@ -217,12 +217,8 @@ async def test_no_handler_starts_while_too_many_answers_wait_and_all_calls_end_t
     assert sorted(ends) == [REFUSED] * 48 + [CANCEL] * 2
 
 
-async def test_clients_that_leave_too_much_waiting_lose_their_connections(
-    serve: Serve, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_clients_that_leave_too_much_waiting_lose_their_calls(serve: Serve) -> None:
     """However many they are: what each may have is no bound for all. The victim goes on."""
-    monkeypatch.setattr("orbit_lite.rpc.server.serving.PATIENCE", SHORT)
-    monkeypatch.setattr("orbit_lite.rpc.server.upkeep.PATIENCE", SHORT)
     attacked = await serve(max_waiting=3 << 20)
     peers = [await attacked.connect(settings=[(0x4, 0)]) for _ in range(4)]
     for peer in peers[:3]:
@@ -230,9 +226,12 @@ async def test_clients_that_leave_too_much_waiting_lose_their_connections(
     await peers[3].send(
         peers[3].headers(1, peers[3].request()) + peers[3].data(1, peers[3].message(bytes(60_000))[:-1])
     )
-    await open_connections(attacked, 4)
-    await asyncio.sleep(2 * SHORT)
-    assert attacked.server.connections == 4, "there is room for what the others left"
+    for peer in peers:
+        await peer.send(peer.frame(PING, 0, 0, b"all read"))
+        await peer.next(PING)
+    ends = [got for peer in peers for got in peer.seen if got.kind == HEADERS and got.flags & END_STREAM]
+    assert len(ends) == 1, "there is room for what the others left"
+    assert 2 << 20 < attacked.server._load.size <= 3 << 20
 
 
 async def test_answers_that_are_too_much_for_the_server_are_dropped(serve: Serve) -> None:

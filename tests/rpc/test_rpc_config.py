@@ -25,6 +25,7 @@ def test_the_transport_has_the_defaults_of_orbit_rs() -> None:
         "tcp_keepalive": 10.0,
         "http2_adaptive_window": True,
         "attempt_timeout": None,
+        "max_waiting": 256 * 1024 * 1024,
     }
 
 

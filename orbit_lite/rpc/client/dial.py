@@ -26,11 +26,12 @@ from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.link._budget import Load
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.keepalive import PERMITTED_INTERVAL
 from orbit_lite.rpc.link.secure import SecureTransport
-from orbit_lite.rpc.link.settings import STALL_TIMEOUT, ConnectionSettings
+from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.rpc_config import DefaultInterval, TransportConfig
 
 __all__ = ["Dialer"]
@@ -64,8 +65,8 @@ class Dialer:
         #: The name that TLS asks for and verifies, if not the endpoint's.
         self.server_hostname: str | None = None
         self.http2: Http2Config | None = None  # in place of the usual limits
-        #: Seconds that a request waits for a server that does not read; None = until its deadline.
-        self.stall_timeout: float | None = STALL_TIMEOUT
+        #: The budget of memory. A pool puts its own here.
+        self.load = budget_of(config)
         self._aborts: dict[Connection, asyncio.TimerHandle] = {}  # for the connections that are closing
         self._config = config
         self._credentials = credentials
@@ -153,7 +154,8 @@ class Dialer:
     def make(self, on_leave: OnLeave | None = None) -> Connection:
         """Return a connection without a transport."""
         return Connection(
-            _settings(self._config, self._keep_alive, self.http2, self.stall_timeout),
+            _settings(self._config, self._keep_alive, self.http2),
+            load=self.load,
             on_start=self._started,
             on_leave=partial(self._left, on_leave),
             on_end=self._ended,
@@ -208,6 +210,11 @@ class Dialer:
             await connection.wait_closed()
 
 
+def budget_of(config: TransportConfig) -> Load:
+    """Return a new budget for the replies that a channel or a pool has not read."""
+    return Load(config.max_waiting, "the client's max_waiting")
+
+
 def _leave_to_parent() -> None:
     for dialer in _dialers:
         while dialer.connections:
@@ -230,9 +237,7 @@ def _reason(error: Exception) -> str:
 
 
 @lru_cache(100, typed=True)
-def _settings(
-    config: TransportConfig, keep_alive: float | None, http2: Http2Config | None, stall_timeout: float | None
-) -> ConnectionSettings:
+def _settings(config: TransportConfig, keep_alive: float | None, http2: Http2Config | None) -> ConnectionSettings:
     """Return the connection settings. Creating them validates them, which costs as much as several calls."""
     return ConnectionSettings(
         client=True,
@@ -241,5 +246,4 @@ def _settings(
         keep_alive_timeout=config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT,
         rations_pings=isinstance(keep_alive, DefaultInterval),
         tcp_keepalive=config.tcp_keepalive,
-        stall_timeout=stall_timeout,
     )

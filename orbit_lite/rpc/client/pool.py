@@ -23,6 +23,7 @@ from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.client.dial import budget_of
 from orbit_lite.rpc.client.pool_endpoint import EndpointStats, PoolEndpoint
 from orbit_lite.rpc.client.pooled_channel import PoolAttempts, PooledChannel
 from orbit_lite.rpc.client.retry import RetryPolicy
@@ -95,6 +96,7 @@ class ConnectionPool:
         self.groups: set[EndpointGroup] = set()
         #: Called with the URL of an endpoint when a call waits for a connection, or has heard nothing for a second.
         self._on_quiet: Callable[[str], None] = lambda _: None
+        self._load = budget_of(self.config)
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
         self.tracing = tracing
@@ -138,6 +140,7 @@ class ConnectionPool:
             tracing=self.tracing if is_traced else None,
             proxy=shown.proxy,
         )
+        channel.dialer.load = self._load
         self._reserved.add(channel)
         return channel
 
@@ -147,6 +150,7 @@ class ConnectionPool:
             config = replace(self.config, max_connections_per_endpoint=1000)
             streams = self._streams = ConnectionPool(config, pool=self.pool_config, breaker=self._breaker, proxy=False)
             streams.credentials, streams.is_closed = self.credentials, self.is_closed
+            streams._load = self._load
             streams._on_quiet = self._on_quiet
         return self._streams
 
@@ -216,6 +220,7 @@ class ConnectionPool:
                 interceptors=self._interceptors,
                 tracing=self.tracing,
             )
+            known.dialer.load = self._load
             known.dialer.on_quiet = lambda: self._on_quiet(endpoint.url)
         return known
 

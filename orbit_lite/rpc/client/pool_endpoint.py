@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from time import monotonic
 from typing import NamedTuple
 
+from orbit_lite._runtime.finalizers import collect_while_stuck
 from orbit_lite._runtime.futures import settle
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
@@ -187,6 +188,7 @@ class PoolEndpoint:
         granted = self._line[waiter] = asyncio.get_running_loop().create_future()
         try:
             self.carry_out()
+            collect_while_stuck(self._first_without_stream)
             if self.dialer.on_quiet is not None:
                 self.dialer.on_quiet()
             if self._gone and not (await asyncio.wait([granted], timeout=_GONE_PATIENCE))[0]:
@@ -201,6 +203,12 @@ class PoolEndpoint:
             raise
         finally:
             del self._line[waiter], granted  # breaks the cycle between a failed future and its error
+
+    def _first_without_stream(self) -> object:
+        """Return the call that has waited for longest, if the pool has or dials all connections that it may."""
+        assignment = self.assignment
+        is_at_limit = len(assignment.slots) + assignment.dials >= assignment.max_connections
+        return next(iter(self._line), None) if is_at_limit else None
 
     def release(self, slot: Slot) -> None:
         """Give back the connection of a call that has ended."""

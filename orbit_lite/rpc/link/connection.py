@@ -14,6 +14,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
+from contextlib import suppress
 from typing import cast
 
 from orbit_lite.errors import quote
@@ -25,6 +26,8 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.link._budget import Backlog, Load
+from orbit_lite.rpc.link._states import OPEN, State
 from orbit_lite.rpc.link.endings import ConnectionEnded, goaway_text, is_about_pings, is_calm_asked
 from orbit_lite.rpc.link.exchange import Exchange, deliver
 from orbit_lite.rpc.link.inbox import Inbox
@@ -35,7 +38,7 @@ from orbit_lite.rpc.link.sockets import disconnect, has_unread, last_words, peer
 from orbit_lite.rpc.link.stream import SLICE, Stream, put
 from orbit_lite.rpc.link.timers import Expiry
 from orbit_lite.rpc.link.unpacking import Unpacker
-from orbit_lite.rpc.link.waiting import Backlog, Load, Places, Watchers
+from orbit_lite.rpc.link.waiting import PACE, Places, Watchers
 from orbit_lite.rpc.wire.framing import Framed
 from orbit_lite.rpc.wire.metadata import Headers
 
@@ -56,10 +59,21 @@ IDLE_REST = 0.001
 BUSY_REST = 0.05
 #: Most turns of the loop that calls wait after a rest: enough to read a full socket, though the peer goes on sending.
 MAX_CATCH_UP_TURNS = 32
+#: Seconds for which windows stay small after memory was last short. Peers limit how often they may change.
+SPARING = 5.0
+#: Most bytes that the buffers of two systems and of the network between them hold.
+MAX_IN_TRANSIT = 16 << 20
+#: Seconds that a round trip takes at most, if no data is ahead of it.
+ROUND_TRIP = 1.0
+#: The data of the PING whose answer shows that all before it has arrived.
+_RECEIPT = b"receipt?"
 #: The peer before the connection is made.
 NOBODY = Peer()
 #: For servers' connections, which open no streams.
 _NO_PLACES = Places(lambda: 0)
+#: Shared by the connections on which no stream has waited yet.
+_NO_SENDERS: dict[Stream, None] = {}
+_NO_BUDGET = Load(1 << 62)
 
 
 def _refuse(stream: Stream) -> None:
@@ -69,7 +83,7 @@ def _refuse(stream: Stream) -> None:
 
 
 class Connection(asyncio.BufferedProtocol):
-    """One connection. Public state: `peer`, `is_open`, `goaway`, and `streams`, those that have an owner."""
+    """One connection. Public state: `peer`, `state`, `goaway`, and `streams`, those that have an owner."""
 
     __slots__ = (
         "_accept",
@@ -79,7 +93,6 @@ class Connection(asyncio.BufferedProtocol):
         "_current_at",
         "_expiry",
         "_is_behind",
-        "_is_ready",
         "_keep_alive",
         "_news",
         "_on_end",
@@ -87,9 +100,11 @@ class Connection(asyncio.BufferedProtocol):
         "_on_quiet",
         "_on_start",
         "_places",
+        "_receipts_due",
         "_refusal",
         "_retirement",
         "_shortcut",
+        "_spares_until",
         "_transport",
         "_unpacker",
         "backlog",
@@ -98,21 +113,19 @@ class Connection(asyncio.BufferedProtocol):
         "gives_up_at",
         "goaway",
         "h2",
-        "has_closed",
-        "has_left",
         "idle_since",
         "inbox",
         "is_hurried",
-        "is_retiring",
         "last_received",
         "loop",
         "made_at",
         "outbox",
         "peer",
         "pinged_at",
+        "senders",
         "settings",
+        "state",
         "streams",
-        "unfinished",
     )
 
     def __init__(
@@ -135,7 +148,7 @@ class Connection(asyncio.BufferedProtocol):
         on_quiet: called when calls have waited so long for the peer that it gets a PING.
 
         keep_alive, memory: shared with other connections of the same settings. By default each connection has its own
-        keep-alive, and all clients of a process share one memory."""
+        keep-alive, and all clients of a process share one memory. load: the budget of memory; None = no limit."""
         self.settings = settings
         self.loop = asyncio.get_running_loop()
         #: Times of the event loop: the last release of a stream (or the start), the start, the last received bytes.
@@ -145,14 +158,14 @@ class Connection(asyncio.BufferedProtocol):
         self.h2 = Http2(settings.http2, client=settings.client, now=self.made_at, memory=memory)
         self.streams: dict[int, Stream | Exchange] = {}
         self.peer = NOBODY
+        #: The streams that wait for room to send, in the order of their turns.
+        self.senders = _NO_SENDERS
+        self.state = State.CONNECTING
+        #: Why the connection has ended, from the state ENDED on.
         self.ended: ConnectionEnded | None = None
         self.goaway: events.GoAwayReceived | None = None
-        #: No more streams are opened here. Open ones continue unless the connection has `ended`.
-        self.has_left = False
         #: Value of `ends_well` when `has_left` became true.
         self.ended_well = False
-        #: Whether the transport is closed.
-        self.has_closed = False
         #: For the keep-alive: when the unanswered PING was sent, and when to give up if nothing arrives.
         self.pinged_at: float | None = None
         self.gives_up_at = 0.0
@@ -166,14 +179,13 @@ class Connection(asyncio.BufferedProtocol):
         self._buffer = read_buffer(self.loop)
         self.outbox = Outbox(self.loop, self.h2, self.streams)
         self.inbox = Inbox(self, self.loop, self.h2, self.outbox)
-        #: Messages that wait for the peer to read. While it is full, no further message should be made.
-        self.backlog = Backlog(settings.max_unsent, load)
-        #: Messages that the peer has begun and not completed.
-        self.unfinished = Backlog(load=load)
-        self._is_ready = False
+        #: What the streams hold in memory while they wait.
+        self.backlog = Backlog(load or _NO_BUDGET, settings.max_unsent)
+        self._spares_until: float | None = None  # set while the windows are kept small
+        self._receipts_due = 0  # see `wait_delivered`
         self._current_at = self.made_at  # up to this time, the loop has read the connection without a rest
         self._is_behind = False  # whether new calls wait for what has arrived during a rest
-        self._news = Watchers()  # woken when `_is_ready`, `ended` or `has_closed` changes
+        self._news = Watchers()  # woken when the state changes, and by a receipt
         self._places = Places(self._free_places) if settings.client else _NO_PLACES
         self._expiry = Expiry(self.loop, self._exchanges) if settings.client else None
         self._keep_alive = keep_alive
@@ -188,7 +200,6 @@ class Connection(asyncio.BufferedProtocol):
         #: The keep-alive already watches this connection closely, or there is none.
         self.is_hurried = self._keep_alive is None
         self._unpacker: Unpacker | None = None
-        self.is_retiring = False
         self._answers = 0  # how often the peer has answered a call or sent a message
         self._answers_at_ping: float = -1  # how many of these may have come before the last PING
         self._retirement: asyncio.TimerHandle | None = None
@@ -199,7 +210,36 @@ class Connection(asyncio.BufferedProtocol):
     @property
     def is_open(self) -> bool:
         """Whether new streams may be opened."""
-        return self._is_ready and not self.has_left
+        return self.state is OPEN
+
+    @property
+    def has_left(self) -> bool:
+        """Whether no more streams are opened here. Open ones continue unless the connection has `ended`."""
+        return self.state > OPEN
+
+    @property
+    def is_retiring(self) -> bool:
+        """Whether this server has asked its client to reconnect."""
+        return self.state in (State.RETIRING, State.RETIRED)
+
+    @property
+    def has_closed(self) -> bool:
+        """Whether the transport is closed."""
+        return self.state is State.CLOSED
+
+    def _become(self, state: State) -> None:
+        """Move on to a state, unless the connection is past it. Calls that wait for a stream learn when it leaves."""
+        if state <= self.state:
+            return
+        leaves = self.state <= OPEN < state
+        self.state = state
+        log.debug("= %s", self)
+        self._news.wake()
+        if leaves:
+            self.ended_well = self.ends_well
+            self._places.offer()
+            if self._on_leave is not None:
+                self._on_leave(self)
 
     @property
     def ends_well(self) -> bool:
@@ -247,14 +287,9 @@ class Connection(asyncio.BufferedProtocol):
         return self._unpacker
 
     @property
-    def waiting_bytes(self) -> int:
-        """Bytes held here because the peer has not read them, or has not completed their messages."""
-        return self.backlog.size + self.backlog.kept + self.unfinished.size
-
-    @property
-    def waiting_since(self) -> float:
-        """Time of the event loop when the peer last made progress on `waiting_bytes`."""
-        return min((one.taken_at for one in (self.backlog, self.unfinished) if one.size), default=self.last_received)
+    def _transit_time(self) -> float:
+        """Seconds that the slowest link would need for what may still be on its way to the peer."""
+        return min(self.outbox.written + len(self.h2.out), MAX_IN_TRANSIT) / PACE
 
     @property
     def is_worth_a_ping(self) -> bool:
@@ -271,10 +306,25 @@ class Connection(asyncio.BufferedProtocol):
 
     async def wait_ready(self) -> None:
         """Wait until the peer's SETTINGS arrive, which prove that it speaks HTTP/2. Raises ConnectionEnded."""
-        while not self._is_ready:
+        while not self.h2.is_ready:
             if self.ended is not None:
                 raise self.ended.again()
             await self._news.wait()
+
+    async def wait_delivered(self, until: float) -> None:
+        """Wait until the peer has all that was sent, at most until a time of the loop.
+
+        To close earlier could lose replies: the system drops what it has buffered if anything arrives afterwards.
+        """
+        if self.ended is not None or not self.h2.highest_inbound:
+            return
+        self._receipts_due += 1
+        self.h2.ping(_RECEIPT)
+        self.outbox.flush()
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(min(until, self.loop.time() + ROUND_TRIP + self._transit_time)):
+                while self._receipts_due > 0 and self.ended is None:
+                    await self._news.wait()
 
     async def wait_closed(self) -> None:
         """Wait until the transport is closed."""
@@ -282,7 +332,7 @@ class Connection(asyncio.BufferedProtocol):
             await self._news.wait()
 
     def __repr__(self) -> str:
-        state = f"ended: {self.ended}" if self.ended else "going away" if self.goaway else "open"
+        state = f"ended: {self.ended}" if self.ended else "going away" if self.goaway else self.state.name.lower()
         return f"<Connection {self.peer} {state}, {len(self.streams)} streams>"
 
     # ---------------------------------------------------------------- asyncio.Protocol
@@ -290,6 +340,7 @@ class Connection(asyncio.BufferedProtocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = self.outbox.transport = cast(asyncio.Transport, transport)
         self.peer = peer_of(transport)
+        self.backlog.owner = self.owner
         # Not earlier: if the TLS handshake fails, asyncio tells the protocol nothing, not even that it ended.
         if self._on_start is not None:
             self._on_start(self)
@@ -325,8 +376,7 @@ class Connection(asyncio.BufferedProtocol):
             self._read_last_words()
         self.inbox.read_rest()
         self._end("the connection was lost" + (f": {exc}" if exc is not None else ""))
-        self.has_closed = True
-        self._news.wake()
+        self._become(State.CLOSED)
         if self._on_end is not None:
             self._on_end(self)
 
@@ -348,11 +398,23 @@ class Connection(asyncio.BufferedProtocol):
     # ---------------------------------------------------------------- for streams
 
     def give_back(self, stream: Http2Stream, size: int) -> None:
-        """Let the peer send `size` more bytes, since the reader took as many."""
+        """Let the peer send `size` more bytes on a stream, since its reader took as many."""
         if self.ended is None and size:
-            self.h2.consumed(stream, size)
+            self.h2.credit(stream, size)
             if self.h2.out:
                 self.outbox.sent()
+
+    def _mind_budget(self) -> None:
+        """End streams if the budget is exceeded, and keep the windows small while memory is short."""
+        load = self.backlog.load
+        if load.size > load.tight:
+            if self._spares_until is None:
+                self.h2.spare(True)
+            self._spares_until = self.loop.time() + SPARING
+            load.enforce()
+        elif self._spares_until is not None and self.loop.time() >= self._spares_until:
+            self._spares_until = None
+            self.h2.spare(False)
 
     def reset(self, stream: Http2Stream, code: ErrorCode) -> None:
         """Send RST_STREAM unless the stream has ended."""
@@ -373,7 +435,7 @@ class Connection(asyncio.BufferedProtocol):
             self.idle_since = self.last_received
         if self._places.waiters:
             self._places.offer()
-        if self.has_left or self.is_retiring:
+        if self.state is not OPEN:
             self._end_if_idle()
 
     def open_at_once(self, headers: Headers, data: Framed, expires: float, max_size: int) -> Exchange | None:
@@ -384,7 +446,7 @@ class Connection(asyncio.BufferedProtocol):
         outbox, places = self.outbox, self._places
         if self.loop.time() - self._current_at >= IDLE_REST and self._has_to_catch_up():
             return None
-        if not FAST or outbox.is_paused or self.has_left or places.waiters or places.offers:
+        if not FAST or outbox.is_paused or self.state is not OPEN or places.waiters or places.offers:
             return None
         h2 = self.h2
         stream_id = h2.open_whole(headers, data) if type(data) is bytes else None
@@ -436,7 +498,7 @@ class Connection(asyncio.BufferedProtocol):
             raise self.departure()
         if not self.h2.has_ids:
             self.goaway = events.GoAwayReceived(LAST_STREAM_ID, ErrorCode.NO_ERROR, b"")
-            self._leave()
+            self._become(State.LEAVING)
             self._end_if_idle()
             raise ConnectionEnded("the connection has used up its stream ids", processed=False)
         try:
@@ -444,6 +506,7 @@ class Connection(asyncio.BufferedProtocol):
         except Exception:
             self._places.offer()  # the place stays free
             raise
+        self._mind_budget()
         opened = self.h2.open(fields, end=end)
         stream = self.streams[opened.id] = Stream(self, opened)
         if not self.is_hurried and self._keep_alive is not None:
@@ -458,18 +521,15 @@ class Connection(asyncio.BufferedProtocol):
 
     def retire(self) -> None:
         """Let the peer move elsewhere without losing a call: warn it, wait, then accept no more (RFC 9113 §6.8)."""
-        if not self.is_retiring:
-            self.is_retiring = True
+        if self.state < State.RETIRING:
+            self._become(State.RETIRING)
             self.go_away(final=False)
             self._retirement = self.loop.call_later(RETIREMENT, self._retire_now)
 
     def _retire_now(self) -> None:
+        self._become(State.RETIRED)
         self.go_away(final=True)
-        if not self.streams:
-            self._say_farewell()
-
-    def _say_farewell(self) -> None:
-        self._retirement = self.loop.call_later(FAREWELL, self.close, "retired")
+        self._end_if_idle()
 
     def go_away(self, *, final: bool) -> None:
         """Tell the peer to open no more streams. final=False only warns; final=True names the last accepted stream."""
@@ -489,7 +549,8 @@ class Connection(asyncio.BufferedProtocol):
 
     def disown(self) -> None:
         """Leave the connection to the parent of this forked process: it opens no streams here, and sends nothing."""
-        self.has_left = self.ended_well = True
+        self.state = max(self.state, State.LEAVING)  # tells nobody, since the waiting tasks are the parent's
+        self.ended_well = True
         transport, self._transport, self.outbox.transport = self._transport, None, None
         if transport is not None:
             disconnect(transport.get_extra_info("socket"))
@@ -504,7 +565,6 @@ class Connection(asyncio.BufferedProtocol):
         if self.goaway is not None and self.goaway.code != ErrorCode.NO_ERROR and code is not ErrorCode.NO_ERROR:
             reason = f"{reason}: {goaway_text(self.goaway)}"
         self.ended = ConnectionEnded(reason, by_us=code is ErrorCode.NO_ERROR, is_calm_asked=is_calm_asked(self.goaway))
-        log.debug("= %s", self)
         if self._keep_alive is not None:
             self._keep_alive.forget(self)
         if self._expiry is not None:
@@ -514,10 +574,9 @@ class Connection(asyncio.BufferedProtocol):
         for timer in (self._retirement, self._refusal):
             if timer is not None:
                 timer.cancel()
-        self._news.wake()
         for stream in list(self.streams.values()):
             stream.fail(self.ended)
-        self._leave()
+        self._become(State.ENDED)
         self.backlog.wake()
         if self._transport is not None:
             if abort:
@@ -525,30 +584,22 @@ class Connection(asyncio.BufferedProtocol):
             else:
                 self._transport.close()
 
-    def _leave(self) -> None:
-        """Open no more streams, and wake calls that wait for one, so that they use another connection."""
-        if not self.has_left:
-            self.has_left = True
-            self.ended_well = self.ends_well
-            self._places.offer()
-            if self._on_leave is not None:
-                self._on_leave(self)
-
     # ---------------------------------------------------------------- events
 
     def process(self, event: events.Event) -> None:
         """Handle one event from the peer."""
         if isinstance(event, events.DataReceived):
             self._answers += 1
+            self.h2.took(event.size)  # at once, so that an unread stream blocks only itself
             if isinstance(owner := self.streams.get(event.stream.id), Stream):  # an exchange has no header block yet
                 owner.on_data(event.data, event.size, event.ends)
-            else:
-                self.give_back(event.stream, event.size)
+                self._mind_budget()
         elif isinstance(event, events.RequestReceived):
+            self.h2.took(event.size)
             if event.stream.can_send:
                 self._accept(self.adopt(event.stream, event.block, event.data, event.size, event.ends))
+                self._mind_budget()
             else:  # the peer reset it in the same read, so nobody waits for an answer
-                self.give_back(event.stream, event.size)
                 self.h2.release(event.stream.id)
         elif isinstance(event, events.ResponsesReceived):
             self._answers += 1
@@ -586,22 +637,19 @@ class Connection(asyncio.BufferedProtocol):
             case events.WindowOpened(stream=stream) if stream is not None and stream.id in self.streams:
                 self.streams[stream.id].on_progress()
             case events.SettingsReceived():
-                self._settings()
+                self._become(OPEN)
+                self._progress()
             case events.GoAwayReceived():
                 self._goaway(event)
             case events.ConnectionFailed(reason=reason):
                 self._end(f"the peer broke the HTTP/2 protocol: {quote(reason)}" if self.h2.is_ready else reason)
+            case events.PingAcknowledged(data=data) if data == _RECEIPT:
+                self._receipts_due -= 1
+                self._news.wake()
             case events.PingAcknowledged() if self.settings.rations_pings:
                 self._answers_at_ping = self._answers
             case _:  # `last_received` has noted the sign of life already
                 pass
-
-    def _settings(self) -> None:
-        if not self._is_ready:
-            self._is_ready = True
-            self._news.wake()
-            log.debug("= %s", self)
-        self._progress()
 
     def _goaway(self, event: events.GoAwayReceived) -> None:
         log.debug("< GOAWAY %s from %s", ErrorCode.name_of(event.code), self.peer)
@@ -613,7 +661,7 @@ class Connection(asyncio.BufferedProtocol):
                 stream.fail(
                     ConnectionEnded(goaway_text(self.goaway), processed=False, is_calm_asked=is_calm_asked(self.goaway))
                 )
-        self._leave()
+        self._become(State.LEAVING)
         self._end_if_idle()
 
     def _end_if_idle(self) -> None:
@@ -625,11 +673,11 @@ class Connection(asyncio.BufferedProtocol):
                 self._end("the peer did not answer", abort=True)
             else:
                 self._end("closed after the peer's GOAWAY")
-        elif self.is_retiring and self._retirement is not None and self._retirement.when() <= self.loop.time():
-            self._say_farewell()
+        elif self.state is State.RETIRED:
+            self._retirement = self.loop.call_later(FAREWELL + self._transit_time, self.close, "retired")
 
     def _progress(self) -> None:
-        for stream in self.streams.values():
+        for stream in self.senders:
             stream.on_progress()
         self._places.offer()
 
@@ -673,7 +721,7 @@ class Connection(asyncio.BufferedProtocol):
     def doubt(self) -> None:
         """Send new calls elsewhere, since the peer is silent. Open calls may still succeed."""
         log.debug("= %s is silent: new calls go elsewhere", self)
-        self._leave()
+        self._become(State.LEAVING)
 
     def give_up(self, reason: str) -> None:
         """Drop the connection without waiting for the peer."""

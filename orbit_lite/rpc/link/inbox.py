@@ -8,16 +8,16 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from orbit_lite._runtime.wakeup import Wakeup, fire_all
 from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
+from orbit_lite.http2.events import Event
 from orbit_lite.http2.reading import FrameReader
+from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.outbox import FIRST_BATCH, Outbox
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc.link.connection import Connection
 
 __all__ = ["Inbox"]
 
@@ -28,12 +28,23 @@ log = logging.getLogger("orbit_lite.rpc")
 OUTPUT_LIMIT = 4 << 20
 
 
+class Receiver(Protocol):
+    """What an inbox needs of its connection. `Connection` describes the members."""
+
+    peer: Peer
+    ended: ConnectionEnded | None
+
+    def process(self, event: Event) -> None: ...
+    def close(self, reason: str, code: ErrorCode) -> None: ...
+    def give_up(self, reason: str) -> None: ...
+
+
 class Inbox:
     """Reads for one connection, and checks that the peer completes in time what it has begun."""
 
     __slots__ = ("_connection", "_h2", "_loop", "_more", "_outbox", "_reader", "_timer", "_woken")
 
-    def __init__(self, connection: Connection, loop: asyncio.AbstractEventLoop, h2: Http2, outbox: Outbox) -> None:
+    def __init__(self, connection: Receiver, loop: asyncio.AbstractEventLoop, h2: Http2, outbox: Outbox) -> None:
         self._connection = connection
         self._loop = loop
         self._h2 = h2

@@ -48,6 +48,7 @@ class Outbox:
         "is_reading",
         "transport",
         "turn",
+        "written",
     )
 
     def __init__(self, loop: asyncio.AbstractEventLoop, h2: Http2, streams: Sized) -> None:
@@ -60,6 +61,8 @@ class Outbox:
         self.is_paused = False
         #: How often such a pause has ended.
         self.drains = 0
+        #: Bytes that the transport has got.
+        self.written = 0
         #: The connection is handling received data, and will `flush` afterwards.
         self.is_reading = False
         #: Received data woke several calls: what they send is collected.
@@ -86,6 +89,7 @@ class Outbox:
         if transport is None or not self._h2.out or self.is_paused or transport.is_closing():
             return
         if self._hush is None or not self._hush.holds():
+            self.written += len(self._h2.out)
             transport.write(self._h2.take_output())
 
     @property

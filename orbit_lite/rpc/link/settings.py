@@ -10,9 +10,6 @@ from orbit_lite.http2.http2_config import Http2Config
 
 __all__ = ["ConnectionSettings", "client_memory"]
 
-#: Seconds that a sender waits for a peer that does not read.
-STALL_TIMEOUT = 30.0
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConnectionSettings:
@@ -24,9 +21,9 @@ class ConnectionSettings:
     keep_alive_timeout: float = 20.0
     rations_pings: bool = False  # whether to send only the PINGs that any server permits, see `keepalive`
     tcp_keepalive: float | None = None
-    stall_timeout: float | None = STALL_TIMEOUT
+    stall_timeout: float | None = None  # how long a reply waits for a client that does not read
     receive_timeout: float | None = None  # how long an incomplete message may take, see `Intake`
-    max_unsent: int = 4 << 20  # bytes of waiting messages above which no further message should be made
+    max_unsent: int | None = None  # see `Backlog`
 
 
 @lru_cache(8)

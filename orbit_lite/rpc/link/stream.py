@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from orbit_lite import _compat
@@ -22,9 +21,9 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.link._budget import CALL_BYTES
 from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.outbox import MESSAGE
-from orbit_lite.rpc.link.waiting import Backlog
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES, Framed, LongMessage
 from orbit_lite.rpc.wire.metadata import Headers
 
@@ -65,6 +64,7 @@ class Stream:
         "_send_ended",
         "_waiters",
         "connection",
+        "eviction",
         "failure",
         "h2",
         "head",
@@ -88,6 +88,8 @@ class Stream:
         self.tail: HeaderBlock | None = None
         self.receive_ended = False
         self.failure: Ending | None = None
+        #: Why the budget of memory has ended the stream, if it has.
+        self.eviction: str | None = None
         #: Messages that may still be sent or received before others get a turn, see `share`.
         self.turns = BURST
         #: Called once when the stream fails, for owners that do not wait on the stream itself.
@@ -102,6 +104,8 @@ class Stream:
         if data:
             self._has_body = True
             self._data = [(data, size)]
+            if size:
+                self.connection.backlog.hold(self, size)
 
     def on_headers(self, block: HeaderBlock, ends: bool) -> None:
         """Store a header block: the first is the message's head, the second its trailers. ends: nothing follows."""
@@ -116,8 +120,9 @@ class Stream:
 
     def on_data(self, data: bytes, size: int, ends: bool) -> None:
         """Store DATA. size: what it counts in flow control, padding included. ends: nothing follows."""
-        if data:
+        if data and not self._aborted:  # the budget may end a stream between two events of one read
             self._has_body = True
+            self.connection.backlog.hold(self, size)
             waiting = self._data
             if waiting and len(data) < _SMALL and len(waiting[-1][0]) < _MERGED:
                 before, its_size = waiting[-1]
@@ -166,6 +171,14 @@ class Stream:
             if self.on_failure is not None:
                 self.on_failure()
 
+    def evict(self, reason: str) -> None:
+        """End the stream to free its memory. `on_failure` is called first, so that a server can send a status."""
+        self.eviction = reason
+        if self.on_failure is not None:
+            self.on_failure()
+        code = ErrorCode.ENHANCE_YOUR_CALM  # stands for RESOURCE_EXHAUSTED
+        self.reset(code, StreamReset(code, by_peer=False, reason=reason))
+
     def _wake(self) -> None:
         self.connection.inbox.wake(self._waiters)
         self._waiters = ()
@@ -212,6 +225,7 @@ class Stream:
                 return b""
             await self.wait()
         data, size = self._take()
+        self.connection.backlog.free(self, size)
         self.connection.give_back(self.h2, size)
         return data
 
@@ -237,7 +251,7 @@ class Stream:
         if not self._data:
             return None
         taken = self._take()
-        self.connection.h2.took(taken[1])
+        self.connection.backlog.free(self, taken[1])
         return taken
 
     def reopen(self, size: int) -> None:
@@ -256,10 +270,17 @@ class Stream:
             if connection.h2.out:
                 connection.outbox.sent()
 
-    @property
-    def unfinished(self) -> Backlog:
-        """Messages that the connection's peer has begun and not completed."""
-        return self.connection.unfinished
+    def hold(self, size: int) -> int:
+        """Count a served call that waits with `size` bytes in the budget, which may end it. Return what to `free`."""
+        backlog = self.connection.backlog
+        counted = max(1, min(size + CALL_BYTES, backlog.load.largest))
+        backlog.hold(self, counted)
+        backlog.load.admit(backlog, self)
+        return counted
+
+    def free(self, counted: int) -> None:
+        """Undo `hold`."""
+        self.connection.backlog.free(self, counted)
 
     @property
     def is_held_up(self) -> bool:
@@ -287,7 +308,7 @@ class Stream:
             return None
         self._data = ()
         if size:
-            self.connection.give_back(self.h2, size)
+            self.connection.backlog.free(self, size)
         return message
 
     async def share(self) -> None:
@@ -366,11 +387,11 @@ class Stream:
             connection.outbox.sent_message()
         return True
 
-    async def send_data(self, data: Framed, *, end: bool = False) -> None:
+    async def send_data(self, data: Framed, *, end: bool = False, is_unary: bool = False) -> None:
         """Send bytes as DATA frames, as fast as the peer's windows allow. end: nothing follows.
 
         Only one caller at a time. A cancellation between two frames resets the stream, since the rest cannot be sent
-        later. Raises the error that ended the stream.
+        later. Raises the error that ended the stream. is_unary: this is the only reply of a served call.
         """
         connection, h2 = self.connection, self.h2
         self._raise_if_closed()
@@ -381,9 +402,24 @@ class Stream:
             connection.outbox.sent(MESSAGE)
             return
         message = data if isinstance(data, LongMessage) else LongMessage(b"", data)
+        if connection.settings.client:
+            await self._send_in_pieces(message, end)
+            return
+        counted = self.hold(size if is_unary else 2 * size)  # a stream's handler still has what it has encoded
+        connection.backlog.count_reply(size, is_unary=is_unary)
+        try:
+            await self._send_in_pieces(message, end)
+        finally:
+            self.free(counted)
+            connection.backlog.count_reply(-size, is_unary=is_unary)
+
+    async def _send_in_pieces(self, message: LongMessage, end: bool) -> None:
+        connection, h2 = self.connection, self.h2
+        size = len(message)
         sent = since_turn = 0
-        backlog, taken_at = connection.backlog, connection.loop.time()
-        backlog.add(size, taken_at)
+        taken_at = connection.loop.time()
+        if not connection.senders:
+            connection.backlog.taken_at = taken_at
         try:
             while True:
                 self._raise_if_closed()
@@ -400,7 +436,8 @@ class Stream:
                 connection.h2.send_data(h2, piece, end=end and last, prefix=prefix)
                 connection.outbox.flush()
                 taken_at = connection.loop.time()
-                backlog.took(length, taken_at)
+                connection.backlog.took(length, taken_at)
+                connection.senders.pop(self, None)  # the others come first next time
                 if last:
                     return
                 if since_turn >= SLICE:
@@ -411,12 +448,12 @@ class Stream:
                 self.reset(ErrorCode.CANCEL)
             raise
         finally:
-            backlog.remove(size)
+            connection.senders.pop(self, None)
 
     async def drain(self) -> None:
         """Wait until the system has the message that was just sent, which then leaves without the event loop.
 
-        Returns early if the call has ended. Resets the stream if the peer reads nothing for too long.
+        Returns early if the call has ended. Resets the stream after a `stall_timeout`.
         """
         connection = self.connection
         outbox = connection.outbox
@@ -425,19 +462,23 @@ class Stream:
             return
         drains = outbox.drains
         began = connection.loop.time()
-        with suppress(StreamReset, ConnectionEnded):  # the owner's next step raises it
+        try:
             while outbox.drains == drains and not (self.receive_ended and connection.settings.client):
                 await self._wait_for_room(began)
+        except (StreamReset, ConnectionEnded):
+            pass  # the owner's next step raises it
+        finally:
+            connection.senders.pop(self, None)
 
     async def wait_until_clear(self, code: ErrorCode = ErrorCode.CANCEL, size: int = 0) -> None:
-        """Wait until this connection's backlog drops. size: the waiting message's bytes. Raises what ended the stream.
+        """Wait while this connection's backlog is full. size: bytes that the call holds. Raises what ended the stream.
 
-        If the peer reads nothing for too long, this resets the stream with `code`. All callers on one connection wait
-        for the same peer, so they all end together, not a few at a time.
+        After a `stall_timeout`, this resets the stream with `code`. All callers on one connection wait for the same
+        peer, so they all end together, not a few at a time.
         """
         connection = self.connection
         backlog, limit = connection.backlog, connection.settings.stall_timeout
-        backlog.keep(size)
+        counted = self.hold(size)
         try:
             while backlog.is_full and self.failure is None:
                 try:
@@ -448,16 +489,18 @@ class Stream:
                 if limit is not None and connection.loop.time() >= backlog.taken_at + limit:
                     self._give_up(code, limit)
         finally:
-            backlog.keep(-size)
+            self.free(counted)
         if self.failure is not None:
-            raise self.failure
+            raise self.failure.again()
 
     async def _wait_for_room(self, taken_at: float) -> None:
-        """Wait for a change, and reset the stream if the peer makes no room for too long (CVE-2019-9511).
+        """Wait for a change, and reset the stream if the peer makes no room within a `stall_timeout`.
 
         taken_at: when the peer last took something of this stream. While it keeps this stream's window open, progress
         on other streams counts as well.
         """
+        self.connection.senders = self.connection.senders or {}
+        self.connection.senders[self] = None
         limit, backlog = self.connection.settings.stall_timeout, self.connection.backlog
         if limit is None:
             await self.wait()
@@ -485,7 +528,7 @@ class Stream:
             self.fail(failure or StreamReset(code, by_peer=False))
 
     def release(self) -> None:
-        """Forget the stream, reopen the window for its data, and free its place among the concurrent streams."""
+        """Forget the stream, drop its data, and free its place among the concurrent streams."""
         self.on_failure = None
         if self._data:
             self._drop()
@@ -495,7 +538,7 @@ class Stream:
         size = sum(size for _, size in self._data)
         self._data = ()
         if size:
-            self.connection.give_back(self.h2, size)
+            self.connection.backlog.free(self, size)
 
     def _raise_if_closed(self) -> None:
         if self.failure is not None:
@@ -525,10 +568,14 @@ class Stream:
             if self._waiters:  # the time has passed, or this task was cancelled
                 self._waiters = [other for other in self._waiters if other is not waiter]
 
-    is_too_much = _compat.Moved("connection.backlog.is_too_much")
     received_at = _compat.Moved("connection.last_received")
     unpack = _compat.Moved("connection.unpacker.unpack")
 
     @_compat.deprecated("use .connection.backlog.is_full")
     def is_congested(self) -> bool:
         return self.connection.backlog.is_full
+
+    @_compat.deprecated("the server keeps its budget by itself")
+    def is_too_much(self, size: int) -> bool:
+        load = self.connection.backlog.load
+        return load.size + size > load.limit

@@ -1,13 +1,15 @@
-"""Queues in which the calls of a connection wait: to open a stream, to send a message, for a change."""
+"""Queues in which the calls of a connection wait: to open a stream, or for a change."""
 
 from __future__ import annotations
 
 import asyncio
-import math
 from collections import deque
 from collections.abc import Callable
 
-__all__ = ["PACE", "Backlog", "Load", "Places", "Watchers"]
+from orbit_lite import _lazy
+from orbit_lite._runtime.finalizers import collect_while_stuck
+
+__all__ = ["PACE", "Places", "Watchers"]
 
 #: Bytes a second that a peer must send or read to count as working. A modem is faster.
 PACE = 4096
@@ -36,6 +38,7 @@ class Places:
         place: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         waiters = self.waiters = self.waiters or deque()
         waiters.append(place)
+        collect_while_stuck(self._first_waiter)
         try:
             await place
         except BaseException:  # cancelled, or closed as a coroutine
@@ -46,6 +49,9 @@ class Places:
                 waiters.remove(place)
             raise
         self.offers -= 1
+
+    def _first_waiter(self) -> object:
+        return self.waiters[0] if self.waiters else None
 
     def offer(self) -> None:
         """Wake as many waiting calls as there are free places."""
@@ -88,82 +94,4 @@ class Watchers:
                 waiter.set_result(None)
 
 
-class Load:
-    """Counts the bytes that stay in memory because peers keep a server waiting, on all its connections. Calls on_excess
-    for each addition above `limit`."""
-
-    __slots__ = ("_on_excess", "limit", "size")
-
-    def __init__(self, limit: int, on_excess: Callable[[], object]) -> None:
-        self.limit = limit
-        self.size = 0
-        self._on_excess = on_excess
-
-    def add(self, size: int) -> None:
-        """Add `size` bytes; a negative size removes them."""
-        self.size += size
-        if size > 0 and self.size > self.limit:
-            self._on_excess()
-
-
-class Backlog(Watchers):
-    """Bytes that wait until a peer reads or completes them. From `limit` on, nobody should add more.
-
-    When there is room again, the tasks that `wait` wake one after the other, since each may use it up.
-    """
-
-    __slots__ = ("_limit", "_load", "_next", "is_full", "kept", "size", "taken_at")
-
-    def __init__(self, limit: float = math.inf, load: Load | None = None) -> None:
-        super().__init__()
-        self._limit = limit
-        self._load = load
-        self._next: asyncio.Handle | None = None
-        self.size = 0
-        #: Bytes of finished messages whose senders `wait`.
-        self.kept = 0
-        #: Whether to `wait` before making another message.
-        self.is_full = False
-        #: Time of the event loop up to which the peer has done its part, see `took`.
-        self.taken_at = 0.0
-
-    def add(self, size: int, now: float) -> None:
-        """Add `size` waiting bytes."""
-        if not self.size:
-            self.taken_at = now
-        self.size += size
-        self.is_full = self.size >= self._limit
-        if self._load is not None:
-            self._load.add(size)
-
-    def remove(self, size: int) -> None:
-        """Remove `size` bytes that are no longer waiting."""
-        self.size -= size
-        self.is_full = self.size >= self._limit
-        if self._load is not None:
-            self._load.add(-size)
-        if self._futures and self._next is None:
-            self._wake_next()
-
-    def keep(self, size: int) -> None:
-        """Add `size` bytes of finished messages whose senders `wait`; a negative size removes them."""
-        self.kept += size
-        if self._load is not None:
-            self._load.add(size)
-
-    def is_too_much(self, size: int) -> bool:
-        """Return whether `size` more bytes would exceed the limit for all connections together."""
-        return self._load is not None and self._load.size + size > self._load.limit
-
-    def _wake_next(self) -> None:
-        self._next = None
-        while self._futures and not self.is_full:
-            first = self._futures.pop(0)
-            if not first.done():  # else it was cancelled
-                first.set_result(None)
-                self._next = first.get_loop().call_soon(self._wake_next)  # after the first one has run
-                return
-
-    def took(self, size: int, now: float) -> None:
-        """Note that the peer read or sent `size` bytes: this gives it a second for each PACE of them."""
-        self.taken_at = min(now, self.taken_at + size / PACE)
+_lazy.offer(__name__)

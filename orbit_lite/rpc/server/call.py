@@ -379,7 +379,6 @@ class ServerCall(Generic[Q, R]):
         else:
             framed = self._frame(message)
         self._served.sort_in()
-        await self._take_turn(framed)
         async with self._sending:
             self._may_send_now = False  # another message must not get into the middle of this one
             if self._sent and not self.method.server_streaming:
@@ -388,12 +387,13 @@ class ServerCall(Generic[Q, R]):
                 self._send_head(self.opening, before_data=True)
             self._sent += 1
             try:
-                await self.stream.share()
-                await self.stream.send_data(framed)
+                await self.stream.send_data(framed, is_unary=not self.method.server_streaming)
             except _BROKEN as error:
                 raise self._over() from error
             self._may_send_now = self.method.server_streaming
+        del framed  # the budget counts it no more
         await self.stream.drain()
+        await self.stream.share()
 
     def _send_now(self, message: R) -> bool:
         """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
@@ -490,26 +490,21 @@ class ServerCall(Generic[Q, R]):
 
     def _abandoned(self) -> None:
         if self.status is None:  # otherwise the caller has its answer, and the handler may finish its work
-            self.is_abandoned = True
+            if self.stream.eviction is None:
+                self.is_abandoned = True
+            else:
+                self.finish(StatusReply(Status.RESOURCE_EXHAUSTED, self.stream.eviction))
             self._on_abandoned(self)
 
     async def wait_for_room(self, code: ErrorCode = ErrorCode.CANCEL, *, size: int = 0) -> None:
         """Wait until the caller has read other answers on its connection. Raises Cancelled if the call ends first.
 
-        code: for the reset if the caller reads nothing for too long. size: bytes that this call holds while it waits.
+        code: for the reset after a `stall_timeout`. size: bytes that this call holds while it waits.
         """
         try:
             await self.stream.wait_until_clear(code, size)
         except _BROKEN as error:
             raise self._over() from error
-
-    async def _take_turn(self, framed: Framed) -> None:
-        """Wait like `wait_for_room` with a finished message. Raises ResourceExhausted if too much waits already."""
-        stream = self.stream
-        if stream.connection.backlog.is_full:
-            if stream.connection.backlog.is_too_much(len(framed)):
-                raise ResourceExhausted("the answer was dropped: callers leave too many answers waiting here")
-            await self.wait_for_room(size=len(framed))
 
     def expire(self) -> None:
         """End the call at its deadline, and cancel the handler. The caller does not wait for the handler's cleanup."""
@@ -573,10 +568,9 @@ class ServerCall(Generic[Q, R]):
         reply, self._reply = self._reply, None
         if reply is None or self.is_over:
             return
-        await self._take_turn(reply)
         async with self._sending:
             self._send_head(self.opening, before_data=True)
             try:
-                await self.stream.send_data(reply)
+                await self.stream.send_data(reply, is_unary=True)
             except _BROKEN as error:
                 raise self._over() from error

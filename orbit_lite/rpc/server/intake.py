@@ -1,11 +1,13 @@
 """Read the messages of one request as they arrive, within limits of memory and time.
 
 The bytes of an incomplete message still count in the stream's window, so a client cannot fill the memory with
-incomplete messages. For a large message the HTTP/2 connection lends more window when it has some free. A message must
-be complete in time once it has begun; the message of a unary request is due from the start.
+incomplete messages. For a large message the HTTP/2 connection lends more window when it has some free. With a
+`receive_timeout`, a message must be complete in time once it has begun; a unary request is due from the start.
 """
 
 from __future__ import annotations
+
+import asyncio
 
 from orbit_lite.errors import Executed
 from orbit_lite.rpc.link.stream import Stream
@@ -51,7 +53,6 @@ class Intake:
             if self._due_since is not None:
                 now = stream.loop.time()
                 self._due_since = min(now, self._due_since + size / PACE)
-                stream.unfinished.took(size, now)
         self._due_since = None
         return message
 
@@ -62,8 +63,7 @@ class Intake:
             stream.expect(missing)
         if self._due_since is None:
             self._due_since = stream.loop.time()
-        unfinished, held = stream.unfinished, self._reader.memory
-        unfinished.add(held, self._due_since)
+        counted = stream.hold(self._reader.memory)
         try:
             if await stream.wait(None if limit is None else self._due_since + limit):
                 return
@@ -73,5 +73,9 @@ class Intake:
                     executed=Executed.NO if self._is_unary else Executed.MAYBE,
                 )
             self._due_since = stream.loop.time()  # the client waits for us, so its timeout restarts
+        except asyncio.CancelledError:  # the handler may never read on, so other messages must not wait for this one
+            self._due_since = None
+            stream.reopen(0)
+            raise
         finally:
-            unfinished.remove(held)
+            stream.free(counted)

@@ -11,7 +11,7 @@ from grpclib.const import Handler
 
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.fast import FAST
-from orbit_lite.rpc.method import Method, wrapped_method
+from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.shortcut import Shortcut
 
@@ -33,12 +33,11 @@ class Servable(Protocol):
 
 @dataclass(slots=True)
 class Route:
-    """One method. direct: the service's own method, if the server can call it without `func`."""
+    """One method."""
 
     method: Method
     func: Callable[[ServerCall[Any, Any]], Awaitable[None]]
     guards: tuple[Guard, ...] = ()
-    direct: Callable[[Any], Awaitable[Any]] | None = None
     shortcut: Shortcut | None = None
     served: ServedMethod | None = None  # set by the first call
 
@@ -56,8 +55,7 @@ def routes_of(services: Iterable[Servable], first: Guard | None, last: Guard | N
                 logging.getLogger("orbit_lite.rpc").warning("%s is not served: `__mapping__` gives no Handler", path)
                 continue
             method = Method.of(path, handler.cardinality, handler.request_type, handler.reply_type)
-            direct = wrapped_method(handler.func) if FAST and method.is_unary else None
-            routes[path] = Route(method, handler.func, guards, direct)
+            routes[path] = Route(method, handler.func, guards)
         if FAST and hasattr(service, "__shortcuts__"):
             for path, answer in service.__shortcuts__().items():
                 routes[path].shortcut = Shortcut(answer, guards)

@@ -36,19 +36,19 @@ from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.http2.streams import closed
 from orbit_lite.rpc.context import Peer, enter_call
 from orbit_lite.rpc.interceptors import Interceptor
+from orbit_lite.rpc.link._budget import Load
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
 from orbit_lite.rpc.link.timers import Expiry
-from orbit_lite.rpc.link.waiting import Load
 from orbit_lite.rpc.rpc_config import ServerConfig
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.server.failures import status_of
 from orbit_lite.rpc.server.listening import Listeners, most_files
 from orbit_lite.rpc.server.queueing import QueueWatch
 from orbit_lite.rpc.server.routes import Guard, Route, Servable, routes_of
-from orbit_lite.rpc.server.upkeep import PATIENCE, Upkeep
+from orbit_lite.rpc.server.upkeep import Upkeep
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.errors import CODE_METADATA, EXECUTED_METADATA, StatusReply
@@ -79,6 +79,13 @@ log = logging.getLogger("orbit_lite.rpc")
 CLOSE_GRACE = 1.0
 #: The user-agent of gRPC's own libraries. They send a refused stream again, but cannot read that a call did not run.
 _GRPC_AGENT = re.compile(r"\bgrpc-(c|go|java|node)\b")
+#: Most seconds for which calls get the following status.
+_CROWDED_TIME = 1.0
+_CROWDED = StatusReply(
+    Status.RESOURCE_EXHAUSTED,
+    "calls of this method on this connection hold too much memory (the server's max_waiting)",
+    metadata=((EXECUTED_METADATA, "no"),),
+)
 _DRAINING = StatusReply(
     Status.UNAVAILABLE, "draining", (), ((EXECUTED_METADATA, "no"), (CODE_METADATA, DrainingError.orb_code))
 )
@@ -160,8 +167,8 @@ class Server:
         self._has_shortcuts = not sees_each and any(route.shortcut for route in self._routes.values())
         self._upkeep = Upkeep(self.config, most_files())
         self._was_full = False
-        self._load = Load(self.config.max_waiting, self._overloaded)
-        self._relief: asyncio.TimerHandle | None = None
+        self._load = Load(self.config.max_waiting, "the server's max_waiting", self._evicted)
+        self._crowded: set[tuple[Connection, str]] = set()  # see `_evicted`
         self._look: asyncio.TimerHandle | None = None
         self._make_call: Callable[..., ServerCall[Any, Any]] = ServerCall
         self._extensions: Extensions | None = None
@@ -324,19 +331,16 @@ class Server:
                 connection.go_away(final=True)
                 loop.call_later(grace, connection.close, "the peer is not allowed any more")
 
-    def _overloaded(self) -> None:
-        """Start to close connections whose clients keep too much waiting in memory, until it is below the limit."""
-        if self._relief is None and not self._closing:
-            self._relief = asyncio.get_running_loop().call_later(PATIENCE, self._relieve)
+    def _evicted(self, stream: Stream) -> None:
+        """Refuse a method for a moment on the connection where the budget has ended a call of it.
 
-    def _relieve(self) -> None:
-        self._relief = None
-        load = self._load
-        if load.size > load.limit:
-            now = asyncio.get_running_loop().time()
-            if closed := self._upkeep.relieve(self._connections, now, load.size - load.limit):
-                log.warning("closed %d connections: %d bytes waited for clients that did nothing", closed, load.size)
-            self._overloaded()
+        The rest of a burst would only make replies that are dropped, while other clients wait.
+        """
+        head: RequestHead = cast(HeaderBlock, stream.head).memo
+        if not self._crowded:
+            log.warning("ending calls, first %s of %s: streams hold more than max_waiting", head.path, stream.peer)
+            stream.loop.call_later(_CROWDED_TIME, self._crowded.clear)
+        self._crowded.add((stream.connection, head.path))
 
     # ---------------------------------------------------------------- calls
 
@@ -357,6 +361,10 @@ class Server:
                 self._refuse_with(stream, _DRAINING)
             elif head.timeout == 0.0:
                 self._refuse_with(stream, StatusReply(Status.DEADLINE_EXCEEDED, "no time was given"))
+            elif (
+                self._crowded and self._load.size > self._load.tight and (stream.connection, head.path) in self._crowded
+            ):
+                self._refuse_with(stream, _CROWDED, head.path)
             elif self.queue.is_due and (shed := self.queue.inspect(stream, block)) is not None:
                 self._refuse_with(stream, shed, head.path)
             else:
@@ -435,15 +443,9 @@ class Server:
                 await cast("ExtendedCall", call).run(route.func, self._intercepted)
             elif self._interceptors:
                 await self._intercepted(call, route.func)
-            elif route.direct is not None:  # the same as `answer_with`, but without its coroutine
-                request = call.take_request()
-                reply = await route.direct(await call.recv_message() if request is None else request)
-                if not call.hold(reply):
-                    await call.send_message(reply)
             else:
                 await route.func(call)
             if not call.finish_at_once():
-                request = reply = None  # free them before waiting: they may be large, and the caller slow
                 await call.flush_reply()
                 call.finish(call.ok())
         except asyncio.CancelledError:
@@ -495,9 +497,11 @@ class Server:
         """Accept no new calls, let the running ones finish for `grace` seconds, then cancel the rest.
 
         GOAWAY tells clients to go elsewhere. Calls that still arrive get UNAVAILABLE "draining", marked as not
-        executed; gRPC's own libraries get REFUSED_STREAM. Connections stay open until `close`.
+        executed; gRPC's own libraries get REFUSED_STREAM. Within the grace, this also waits until the
+        replies have reached their clients. Connections stay open until `close`.
         """
         grace = seconds_of(grace, "grace")
+        until = asyncio.get_running_loop().time() + grace
         self._listeners.stop()
         await asyncio.sleep(0)  # the listeners close now, so a client that reconnects at the GOAWAY reaches a successor
         self._draining = True
@@ -516,6 +520,7 @@ class Server:
         await self._wait_for(late)
         for connection in list(self._connections):
             connection.go_away(final=True)
+        await asyncio.gather(*[connection.wait_delivered(until) for connection in self._connections])
         return DrainResult(len(running) - len(late), len(late))
 
     def _end_streams(self) -> None:
@@ -528,9 +533,8 @@ class Server:
         if self._closing:
             return
         self._closing = self._draining = True
-        for timer in (self._look, self._relief):
-            if timer is not None:
-                timer.cancel()
+        if self._look is not None:
+            self._look.cancel()
         self.queue.close()
         self._listeners.stop()
         self._end_calls(list(self._calls))

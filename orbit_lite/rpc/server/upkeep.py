@@ -22,8 +22,6 @@ AGE_JITTER = 0.1
 CERTIFIED_AGE = 3600.0
 #: Checks per shortest limit, so that each limit is accurate to a tenth.
 _LOOKS = 10
-#: Seconds that a client may keep the server waiting while too much memory is in use.
-PATIENCE = 1.0
 #: The share of all connections that one identity may hold. Under contention it applies to a host, too.
 SHARE = 4
 #: Most connections if nothing else limits them: at about 5 KB each they take 50 MB.
@@ -95,25 +93,6 @@ class Upkeep:
         own = [connection for connection in connections if connection.owner == new.owner and not connection.ended]
         if len(own) > self.max_own_connections:
             _close_one(own, new, "this identity has too many connections")
-
-    def relieve(self, connections: Iterable[Connection], now: float, excess: int) -> int:
-        """Close connections whose clients keep the server waiting, until `excess` bytes are free.
-
-        Begins with the client that holds most on all its connections, and of these with the one that has waited for
-        longest. Spares clients that make progress. Return how many were closed.
-        """
-        held: Counter[object] = Counter()
-        for kept in (waiting := [connection for connection in connections if connection.waiting_bytes]):
-            held[kept.owner] += kept.waiting_bytes
-        late = [kept for kept in waiting if now - kept.waiting_since >= PATIENCE]
-        closed = 0
-        for connection in sorted(late, key=lambda kept: (-held[kept.owner], kept.waiting_since)):
-            if excess <= 0:
-                break
-            excess -= connection.waiting_bytes
-            connection.abort()
-            closed += 1
-        return closed
 
 
 def _close_one(connections: Iterable[Connection], new: Connection, reason: str) -> None:

@@ -174,7 +174,7 @@ async def test_a_node_without_subscriptions_is_named():
                 await anext(client.events(client.actor("Auction", "vase")))
 
 
-async def test_grpcio_subscribes_and_is_told_when_it_is_too_slow(auction, monkeypatch):
+async def test_grpcio_subscribes_and_may_leave_events_unread(auction):
     grpc = pytest.importorskip("grpc")
 
     def subscribe(rpc, **fields):
@@ -198,12 +198,9 @@ async def test_grpcio_subscribes_and_is_told_when_it_is_too_slow(auction, monkey
                     await read(subscribe("Events", **fields))
                 assert refusal.value.code().name == code
 
-            monkeypatch.setattr(_subscriptions, "LONGEST_STALL", 0.1)
             await lot.bid(50, "x" * 100_000)
-            await until(lambda: not node.actors._subscribers.attached)
-            with pytest.raises(grpc.RpcError) as refusal:
-                await asyncio.to_thread(list, events)
-            assert (refusal.value.code().name, "too slow" in refusal.value.details()) == ("RESOURCE_EXHAUSTED", True)
+            await until(lambda: node._hosting._server._load.size)  # an event waits for the subscriber
+            assert len({(await read(events)).cursor for _ in range(50)}) == 50
 
 
 @pytest.mark.slow

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from orbit_lite.rpc.link.waiting import PACE, Backlog, Load, Places, Watchers
+from orbit_lite.rpc.link._budget import Backlog, Load
+from orbit_lite.rpc.link.waiting import PACE, Places, Watchers
 
 
 class Seats:
@@ -71,7 +72,7 @@ async def test_a_cancelled_waiter_gets_no_offer() -> None:
 
 
 async def test_a_full_backlog_lets_one_after_the_other_go_when_it_has_room() -> None:
-    backlog = Backlog(10)
+    backlog = Backlog(Load(1 << 30), 10)
     made: list[int] = []
     looks = 0
 
@@ -80,15 +81,15 @@ async def test_a_full_backlog_lets_one_after_the_other_go_when_it_has_room() -> 
         while backlog.is_full:
             await backlog.wait()
             looks += 1
-        backlog.add(10, 0.0)
+        backlog.count_reply(10, is_unary=False)
         made.append(number)
 
-    backlog.add(10, 0.0)
+    backlog.count_reply(10, is_unary=False)
     tasks = [asyncio.create_task(make(number)) for number in range(3)]
     await settle()
     assert made == []
     for done in range(1, 4):
-        backlog.remove(10)
+        backlog.count_reply(-10, is_unary=False)
         await settle()
         assert made == list(range(done))
         assert looks == done, "those behind it are not even woken"
@@ -96,24 +97,24 @@ async def test_a_full_backlog_lets_one_after_the_other_go_when_it_has_room() -> 
 
 
 async def test_a_waiter_that_sends_no_message_does_not_delay_others() -> None:
-    backlog = Backlog(10)
-    backlog.add(10, 0.0)
+    backlog = Backlog(Load(1 << 30), 10)
+    backlog.count_reply(10, is_unary=False)
     tasks = [asyncio.create_task(backlog.wait()) for _ in range(5)]
     await settle()
     tasks[1].cancel()
-    backlog.remove(10)
+    backlog.count_reply(-10, is_unary=False)
     await settle()
     assert all(task.done() for task in tasks)
 
 
 async def test_a_cancelled_maker_is_forgotten() -> None:
-    backlog = Backlog(1)
-    backlog.add(1, 0.0)
+    backlog = Backlog(Load(1 << 30), 1)
+    backlog.count_reply(1, is_unary=False)
     waiting = asyncio.create_task(backlog.wait())
     await settle()
     waiting.cancel()
     await settle()
-    backlog.remove(1)
+    backlog.count_reply(-1, is_unary=False)
     assert waiting.cancelled()
     assert not backlog.is_full
 
@@ -133,30 +134,42 @@ async def test_all_watchers_wake_except_the_cancelled_ones() -> None:
 
 def test_a_peer_that_takes_little_gains_little_time() -> None:
     """Otherwise a peer could delay all others for ever with a byte now and then."""
-    backlog = Backlog(10)
-    backlog.add(1 << 20, 100.0)
-    assert backlog.taken_at == 100.0
+    backlog = Backlog(Load(1 << 30), 10)
+    backlog.taken_at = 100.0
     backlog.took(1, 130.0)
     assert 100.0 < backlog.taken_at < 100.001
     backlog.took(10 * PACE, 130.0)
     assert 110.0 < backlog.taken_at < 110.001
     backlog.took(1 << 20, 130.0)
     assert backlog.taken_at == 130.0
-    backlog.add(1, 140.0)
-    assert backlog.taken_at == 130.0, "more to wait for is no progress"
-    backlog.remove((1 << 20) + 1)
-    backlog.add(1, 150.0)
-    assert backlog.taken_at == 150.0, "before that there was nothing to take"
 
 
-def test_the_load_of_all_connections_has_a_limit() -> None:
-    alarms: list[int] = []
-    load = Load(100, lambda: alarms.append(load.size))
-    one, other = Backlog(load=load), Backlog(1000, load)
-    one.add(60, 0.0)
-    other.add(40, 0.0)
-    assert alarms == []
-    other.add(1, 0.0)
-    one.remove(60)
-    assert alarms == [101]
-    assert load.size == 41
+class Held:
+    """A stream that holds bytes on a connection of its own."""
+
+    def __init__(self, load: Load, owner: str, size: int) -> None:
+        self.is_evicted = False
+        self.backlog = Backlog(load)
+        self.backlog.owner = owner
+        self.backlog.hold(self, size)
+        load.admit(self.backlog, self)
+
+    def evict(self, reason: str) -> None:
+        self.is_evicted = True
+
+
+async def test_the_peer_that_holds_most_on_all_its_connections_loses_a_stream() -> None:
+    load = Load(200)
+    streams = [Held(load, "greedy", 70), Held(load, "greedy", 60), Held(load, "modest", 100)]
+    assert [stream.is_evicted for stream in streams] == [True, False, False]
+    streams[0].backlog.free(streams[0], 70)
+    assert load.size == 160
+
+
+async def test_new_replies_displace_only_a_part_of_the_budget_in_one_turn() -> None:
+    load = Load(100)
+    old = [Held(load, "greedy", 20) for _ in range(5)]
+    assert [Held(load, name, 20).is_evicted for name in "abc"] == [False, True, True]
+    await settle()
+    assert not Held(load, "d", 20).is_evicted
+    assert sum(stream.is_evicted for stream in old) == 2

@@ -10,7 +10,7 @@ import pytest
 from orbit_lite.errors import Executed
 from orbit_lite.rpc import DeadlineExceeded, Internal
 from orbit_lite.rpc.link.stream import Stream
-from orbit_lite.rpc.link.waiting import PACE, Backlog
+from orbit_lite.rpc.link.waiting import PACE
 from orbit_lite.rpc.server.intake import Intake
 from orbit_lite.rpc.wire.framing import MessageReader
 from orbit_lite.testing.clock import run
@@ -33,7 +33,14 @@ class Arriving:
         self.expected: list[int] = []
         self.reopened = 0
         self.there = b""
-        self.unfinished = Backlog()
+        self.held = 0
+
+    def hold(self, size: int) -> int:
+        self.held += size
+        return size
+
+    def free(self, size: int) -> None:
+        self.held -= size
 
     def take(self) -> tuple[bytes, int] | None:
         data, self.there = self.there, b""
@@ -79,7 +86,7 @@ def test_messages_are_read_and_their_room_is_given_back_when_they_are_complete()
         assert stream.reopened == 16
         assert stream.expected == [2, 1]
         assert await messages.next() is None
-        assert stream.unfinished.size == 0
+        assert stream.held == 0
 
     run(scenario())
 
@@ -89,10 +96,10 @@ def test_the_connection_counts_incomplete_messages() -> None:
         stream = Arriving((5.0, MESSAGE[:7]), (8.0, MESSAGE[7:]))
         reading = asyncio.create_task(intake(stream).next())
         await asyncio.sleep(7.0)
-        assert (stream.unfinished.size, stream.unfinished.taken_at) == (2, 5.0)
+        assert stream.held == 2
         reading.cancel()
         await asyncio.wait([reading])
-        assert stream.unfinished.size == 0
+        assert stream.held == 0
 
     run(scenario())
 

@@ -233,7 +233,7 @@ async def test_no_call_runs_while_too_many_replies_wait_for_the_caller() -> None
     service = Wishes()
     async with connected(service) as client:
         (connection,) = service.server._connections
-        connection.backlog.add(1 << 30, asyncio.get_running_loop().time())
+        connection.backlog.count_reply(1 << 30, is_unary=True)
         client.send([framed(b"a")])
         await client.peer.next(PingFrame)
         assert (service.log, service.server.in_flight) == ([], 1)

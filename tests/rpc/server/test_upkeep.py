@@ -28,8 +28,6 @@ class Kept:
     idle_since: float = 0.0
     is_idle: bool = True
     is_retiring: bool = False
-    waiting_bytes: int = 0
-    waiting_since: float = 0.0
     has_certificate: bool = False
     is_known: bool = False
     owner: str = "anyone"
@@ -41,9 +39,6 @@ class Kept:
 
     def close(self, reason: str) -> None:
         self.ended.append(reason)
-
-    def abort(self) -> None:
-        self.ended.append("aborted")
 
 
 def test_connections_that_are_idle_for_too_long_are_retired_and_used_ones_are_not() -> None:
@@ -96,18 +91,6 @@ def test_a_server_leaves_files_for_others(files: int | None, connections: int) -
     assert affordable_connections(files) == connections
     assert Upkeep(ServerConfig(), files).max_connections == connections
     assert Upkeep(ServerConfig(max_connections=5), files).max_connections == 5
-
-
-def test_the_connection_that_kept_the_server_waiting_for_longest_closes_first() -> None:
-    upkeep = Upkeep(ServerConfig())
-    working, late, later, idle = (
-        Kept(waiting_bytes=size, waiting_since=since) for size, since in ((900, 9.5), (100, 5.0), (100, 2.0), (0, 0.0))
-    )
-    everybody = [working, late, later, idle]
-    assert upkeep.relieve(everybody, 10.0, 50) == 1
-    assert [bool(kept.ended) for kept in everybody] == [False, False, True, False]
-    assert upkeep.relieve(everybody, 10.0, 5000) == 2
-    assert not working.ended, "it takes what it asked for"
 
 
 @pytest.mark.parametrize(("options", "interval"), [({"max_connection_idle": None}, 360.0), ({}, 30.0)])
@@ -167,14 +150,6 @@ def test_calls_of_hosts_with_a_fair_share_are_not_cut_off() -> None:
     upkeep.make_room([*fair, new], new, 21)
     assert new.ended
     assert not any(kept.ended for kept in fair)
-
-
-def test_who_holds_most_goes_first() -> None:
-    upkeep = Upkeep(ServerConfig())
-    greedy = [Kept(owner="greedy", waiting_bytes=60, waiting_since=1.0) for _ in range(2)]
-    modest = Kept(owner="modest", waiting_bytes=100)
-    assert upkeep.relieve([modest, *greedy], 10.0, 100) == 2
-    assert (modest.ended, greedy[0].ended) == ([], ["aborted"])
 
 
 async def fewer_than(count: int, served: Served) -> None:

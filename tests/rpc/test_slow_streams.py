@@ -1,0 +1,281 @@
+"""An unread stream blocks only itself, nothing ends for being slow, and one budget bounds the memory. Virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from typing import NamedTuple
+
+import pytest
+from grpclib.const import Cardinality, Handler
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from orbit_lite._runtime import finalizers
+from orbit_lite.errors import Executed
+from orbit_lite.rpc import Channel, ConnectionPool, ResourceExhausted, Server, ServerConfig, TransportConfig
+from orbit_lite.testing.clock import run, virtual_time
+from tests.rpc.virtual import route_to
+
+KIB, MIB = 1 << 10, 1 << 20
+URL = "http://127.0.0.1:1"
+DAY = 86_400
+SHAPES = {"Down": Cardinality.UNARY_STREAM, "Up": Cardinality.STREAM_UNARY, "Get": Cardinality.UNARY_UNARY}
+
+
+class Rows:
+    """Each call's first request has its parameters."""
+
+    async def down(self, call):
+        count, size, pause = map(int, (await call.recv_message()).split())
+        for number in range(count):
+            await call.send_message(bytes([number % 256]) * size)
+            await asyncio.sleep(pause)
+
+    async def up(self, call):
+        pause = int(await call.recv_message())
+        total = 0
+        await asyncio.sleep(pause)
+        async for row in call:
+            total += len(row)
+            await asyncio.sleep(pause)
+        await call.send_message(b"%d" % total)
+
+    async def get(self, call):
+        await call.send_message(bytes(int(await call.recv_message())))
+
+    def __mapping__(self):
+        return {
+            f"/test.Rows/{name}": Handler(getattr(self, name.lower()), shape, bytes, bytes)
+            for name, shape in SHAPES.items()
+        }
+
+
+@asynccontextmanager
+async def serving(service=None, delay=0.001, **config):
+    async with Server([service or Rows()], config=ServerConfig(max_queue_time=None, **config)) as server:
+        server.clients = route_to(server._maker(), delay)
+        yield server
+    assert (server._load.size, server._load.backlogs) == (0, {})
+
+
+@asynccontextmanager
+async def connected(kind="channel", **config):
+    """Yield a channel with one connection."""
+    config = TransportConfig(max_connections_per_endpoint=1, **config)
+    async with ConnectionPool(config) as pool, Channel.from_url(URL, config=config) as channel:
+        yield pool.channel(URL) if kind == "pool" else channel
+    assert pool._load.size == channel.dialer.load.size == 0
+
+
+def request(channel, name):
+    return channel.request(f"/test.Rows/{name}", SHAPES[name], bytes, bytes, timeout=10 * DAY)
+
+
+async def get(channel, size=1):
+    async with request(channel, "Get") as call:
+        await call.send_message(b"%d" % size, end=True)
+        return len(await call.recv_message())
+
+
+class Flow(NamedTuple):
+    """One stream. Its client makes a small call for each row. waits: after one row, until the flow before has ended."""
+
+    is_upload: bool
+    count: int
+    size: int
+    reader_pause: int = 0
+    writer_pause: int = 0
+    waits: bool = False
+
+    async def run(self, channel, for_small_calls=None, before=None):
+        async def between_rows(pause):
+            if self.waits and before is not None:
+                await before
+            await asyncio.sleep(pause)
+            async with asyncio.timeout(10):
+                assert await get(for_small_calls or channel) == 1
+
+        if self.is_upload:
+            async with request(channel, "Up") as call:
+                await call.send_message(b"%d" % self.reader_pause)
+                for _ in range(self.count):
+                    await call.send_message(bytes(self.size))
+                    await between_rows(self.writer_pause)
+                await call.end()
+                return int(await call.recv_message())
+        async with request(channel, "Down") as call:
+            await call.send_message(b"%d %d %d" % (self.count, self.size, self.writer_pause), end=True)
+            number = 0
+            async for row in call:
+                assert row == bytes([number % 256]) * self.size
+                number += 1
+                await between_rows(self.reader_pause)
+            return number * self.size
+
+
+PAUSES = st.sampled_from([0, 1, 45, 700])
+SIZES = st.integers(0, 3 * MIB) | st.sampled_from([64 * KIB - 6, 128 * KIB - 5, MIB, 2 * MIB])
+FLOWS = st.builds(Flow, st.booleans(), st.integers(0, 5), SIZES, PAUSES, PAUSES, st.booleans())
+
+
+@settings(max_examples=25)
+@given(st.lists(FLOWS, min_size=1, max_size=8), st.sampled_from(["channel", "pool"]))
+@example([Flow(False, 4, 500_000, 1, waits=True)] * 8, "channel")
+@example([Flow(False, 3, 2 * MIB, 45)], "pool")
+@example([Flow(True, 1, 200_000, 700)] * 40 + [Flow(False, 2, 1, 1)], "channel")
+def test_a_program_that_ends_with_a_connection_for_each_call_ends_on_one_connection(flows, kind):
+    async def program(is_shared):
+        async with serving(), AsyncExitStack() as stack, asyncio.timeout(DAY):
+            first = await stack.enter_async_context(connected(kind))
+            tasks = [None]
+            for flow in flows:
+                channel = first if is_shared else await stack.enter_async_context(connected(kind))
+                tasks.append(asyncio.create_task(flow.run(channel, first, tasks[-1])))
+            return await asyncio.gather(*tasks[1:])
+
+    assert run(program(True)) == run(program(False)) == [flow.count * flow.size for flow in flows]
+
+
+@virtual_time
+async def test_a_stream_that_fills_the_link_leaves_other_calls_their_turn():
+    async with serving(delay=0.05), connected() as channel, request(channel, "Down") as call:
+        await call.send_message(b"2 12000000 0", end=True)
+        reading = asyncio.create_task(call.recv_trailing_metadata())
+        await asyncio.sleep(1)
+        async with asyncio.timeout(0.5):
+            assert await get(channel, 1000) == 1000
+        assert not reading.done()
+        await reading
+
+
+@virtual_time
+async def test_a_handler_that_stops_reading_inside_a_message_delays_no_other_message():
+    class Impatient(Rows):
+        async def get(self, call):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0.0005):
+                    await call.recv_message()
+            await asyncio.sleep(DAY)
+
+    async with serving(Impatient(), max_unfinished=MIB), connected() as channel, request(channel, "Get") as unread:
+        await unread.send_message(bytes(2 * MIB), end=True)
+        async with asyncio.timeout(10), request(channel, "Up") as call:
+            await call.send_all([b"0", bytes(2 * MIB)])
+            assert int(await call.recv_message()) == 2 * MIB
+        await unread.cancel()
+
+
+# ---------------------------------------------------------------- the budget
+
+
+async def outcomes(flows, channel):
+    return await asyncio.gather(*[flow.run(channel) for flow in flows], return_exceptions=True)
+
+
+@pytest.mark.parametrize("kind", ["channel", "pool"])
+@virtual_time
+async def test_windows_shrink_so_that_slow_streams_fit_the_budget_and_then_grow_again(kind):
+    async with serving() as server, connected(kind, max_waiting=4 * MIB) as channel:
+        assert await outcomes([Flow(False, 12, 100_000, 1)] * 16, channel) == [1_200_000] * 16
+        await Flow(False, 2, 1, writer_pause=10).run(channel)
+        (connection,) = server._connections
+        assert connection.h2.peer.initial_window_size >= MIB
+
+
+@pytest.mark.parametrize("kind", ["channel", "pool"])
+@virtual_time
+async def test_above_a_clients_budget_its_largest_stream_ends(kind):
+    async with serving(), connected(kind, max_waiting=100_000) as channel:
+        small, large = await outcomes([Flow(False, 5, 1000, 45), Flow(False, 100, 10_000, 45)], channel)
+        assert small == 5000
+        assert isinstance(large, ResourceExhausted)
+        assert "the client's max_waiting" in str(large)
+
+
+@virtual_time
+async def test_all_connections_of_a_pool_share_its_budget():
+    async with serving(), ConnectionPool(TransportConfig(max_waiting=100_000)) as pool:
+        channels = [pool.channel(URL), pool.channel("http://127.0.0.1:2"), pool.reserve(URL)]
+        flow = Flow(False, 5, 10_000, 45, 1)
+        ends = await asyncio.gather(*[flow.run(channel) for channel in channels], return_exceptions=True)
+        assert ends.count(50_000) == 2
+
+
+@pytest.mark.parametrize(
+    ("flow", "budget"), [(Flow(False, 4, MIB, 45), 9 * MIB), (Flow(True, 1, 100_000, 45), 450_000)]
+)
+@virtual_time
+async def test_above_a_servers_budget_streams_end_on_the_connection_that_holds_most(flow, budget):
+    async with serving(max_waiting=budget), connected() as greedy, connected() as modest:
+        many = asyncio.create_task(outcomes([flow] * 4, greedy))
+        await asyncio.sleep(5)
+        assert await flow.run(modest) == flow.count * flow.size
+        (error,) = [end for end in await many if end != flow.count * flow.size]
+        assert isinstance(error, ResourceExhausted)
+        assert "the server's max_waiting" in str(error)
+        assert error.executed is not Executed.NO
+
+
+@virtual_time
+async def test_a_burst_of_unary_calls_waits_for_the_budget_and_one_message_may_exceed_it():
+    async with serving(max_waiting=4 * MIB), connected() as channel:
+        assert await asyncio.gather(*[get(channel, MIB) for _ in range(20)]) == [MIB] * 20
+        assert await get(channel, 8 * MIB) == 8 * MIB
+        assert await Flow(True, 1, 8 * MIB).run(channel) == 8 * MIB
+
+
+# ---------------------------------------------------------------- endings
+
+
+@virtual_time
+async def test_a_graceful_stop_delivers_what_handlers_have_sent():
+    async with serving(delay=0.4) as server, connected() as channel, request(channel, "Down") as call:
+        await get(channel)
+        await call.send_message(b"3 50000 0", end=True)
+        server.clients[0].pause_reading()
+        asyncio.get_running_loop().call_later(20, server.clients[0].resume_reading)
+        await asyncio.sleep(1)
+        assert server.in_flight == 0
+        async with asyncio.timeout(25):
+            await server.drain(60)
+        server.close()
+        await asyncio.sleep(100)
+        assert [len(row) async for row in call] == [50_000] * 3
+
+
+@pytest.mark.parametrize(("size", "seconds"), [(1, 1), (MIB, 60)])
+@virtual_time
+async def test_a_silent_client_delays_a_stop_by_what_it_may_lack_and_at_most_by_the_grace(size, seconds):
+    async with serving() as server, connected() as channel:
+        await get(channel, size)
+        server.clients[0].pause_reading()
+        await server.drain(60)
+        assert round(asyncio.get_running_loop().time()) == seconds
+
+
+@pytest.mark.parametrize("kind", ["channel", "pool"])
+@virtual_time
+async def test_loops_that_were_left_by_break_never_hang_a_channel(kind, monkeypatch):
+    """On CPython, a cycle keeps each iterator as PyPy does."""
+
+    async def rows():
+        async with request(channel, "Down") as call:
+            await call.send_message(b"2 1 %d" % DAY, end=True)
+            async for row in call:
+                yield row
+
+    monkeypatch.setattr(finalizers, "FINALIZES_LATE", True)
+    monkeypatch.setattr(finalizers, "_REST", 0)
+    gc.disable()
+    try:
+        async with serving(max_concurrent_streams=3), connected(kind) as channel, asyncio.timeout(10):
+            for _ in range(3):
+                cycle = [rows()]
+                cycle.append(cycle)
+                assert await anext(cycle[0]) == b"\0"
+            del cycle
+            assert await get(channel) == 1
+    finally:
+        gc.enable()
