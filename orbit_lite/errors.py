@@ -478,7 +478,7 @@ class CursorExpired(OrbitError):
 
 
 class SubscriberTooSlow(OrbitError):
-    """A subscription has ended, because its subscriber has fallen too far behind or has stopped reading."""
+    """A subscription has ended, because its subscriber has fallen too far behind."""
 
     code = Status.RESOURCE_EXHAUSTED
     orb_code = "ORB-1361"

@@ -16,9 +16,9 @@ A row stays in this table only if its own benchmark costs at least 5 % more with
 | `_runtime.baton` lets a thread send a stream's message while the event loop sleeps | the thread wakes the loop, and waits for it |
 | `rpc.link.connection`, `rpc.link.stream`, `rpc.client._calls.stream` and `rpc.server.call` send and receive without a coroutine unless they must wait | `open_stream`, `send_data`, `read` |
 | `_runtime.wakeup` resumes a task as soon as its message is read | an `asyncio.Future` resumes it in the loop's next iteration |
-| `_runtime.eager` and `rpc.server.routes` start a handler's task at once, without betterproto's wrapper | starts it in the loop's next iteration |
+| `_runtime.eager` starts a handler's task at once | starts it in the loop's next iteration |
 | `_runtime.finalizers` makes a handler's task and a commit's future without finalizers on PyPy | their constructors |
-| `rpc.server.shortcut` answers a run of actor calls in one loop | a stream, a `ServerCall` and a handler for each |
+| `rpc.server.shortcut` answers a run of actor calls in one loop, for the methods that `rpc.server.routes` gives one | a stream, a `ServerCall` and a handler for each |
 | `_actors.calls.at_once` runs a method without `await` in one step; `_actors.dispatch` forwards a call directly if it knows the actor's home | tracks each call, queues it in the mailbox, and sets its timer |
 | `_actors.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |

@@ -59,8 +59,6 @@ LARGEST_EVENT: Final = 900_000
 EVENTS_KEPT: Final = 10_000
 #: Bytes of the updates that wait in memory for one subscriber. It reads further events from the store.
 LARGEST_INBOX: Final = 1 << 20
-#: Seconds in which a subscriber's gRPC library must take an update. The server's `stall_timeout` would not say why.
-LONGEST_STALL: Final = 20.0
 #: Seconds for which a node that drains keeps its streams open.
 STREAM_GRACE: Final = 2.0
 

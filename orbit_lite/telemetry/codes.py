@@ -215,7 +215,7 @@ CODES: dict[str, Explanation] = {
     ),
     "ORB-1361": Explanation(
         "SubscriberTooSlow",
-        "A subscriber was dropped: its next event is no longer kept, or its gRPC library has stopped reading.",
+        "A subscriber was dropped: its next event is no longer kept.",
         "Compare the time that its loop takes for an event with the rate at which the actor publishes.",
         "Do less in the loop, raise `keep_events`, or use `watch`, which skips values. Then subscribe again.",
     ),

@@ -43,6 +43,7 @@ from benchmarks.network.foreign import foreign
 from benchmarks.network.layers import layers
 from benchmarks.network.memory import memory
 from benchmarks.network.scaling import scaling
+from benchmarks.network.slow_streams import slow_streams, transport
 from benchmarks.network.startup import startup
 from benchmarks.network.stream import stream
 from benchmarks.network.table import table
@@ -65,6 +66,8 @@ SCENARIOS = {
     "table": table,
     "drop-in": drop_in,
     "stream": stream,
+    "slow-streams": slow_streams,
+    "transport": transport,
     "memory": memory,
     "scaling": scaling,
     "codec": codec,

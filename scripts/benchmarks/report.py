@@ -37,6 +37,13 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("server_us", "server", 0),
         ("calls_per_s", "calls or messages/s", 0),
     ),
+    "slow-streams": (
+        ("growth", "server's growth ÷ budget", 2),
+        ("client_growth", "client's", 2),
+        ("failed", "failed streams", 0),
+        ("open", "calls left open", 0),
+    ),
+    "transport": (("per_cpu_s", "per CPU second", 0), ("calls_per_s", "calls or messages/s", 0)),
     "memory": (("kb", "KB each", 1),),
     "balancing": (
         ("calls_per_s", "calls/s", 0),
@@ -154,6 +161,7 @@ PEER = {
     "many": "over 1,000 actors",
     "commit": "PostgreSQL",
     "release": "the other installation",
+    "transport": "the other installation",
     "cost": "the other installation",
     "jobs": "the other installation",
     "follow": "no backup",
@@ -162,6 +170,7 @@ PEER = {
 }
 #: Scenarios without a peer.
 ALONE = {
+    "slow-streams",
     "balancing",
     "commands",
     "data",

@@ -8,7 +8,7 @@ from itertools import chain
 
 from benchmarks.actors import actors, burst, commit, durable, live, queues, rows, shards, tasks, workflows
 from benchmarks.cluster import containers, failover, join
-from benchmarks.network import balancing, costs, drop_in, first_reply, table
+from benchmarks.network import balancing, costs, drop_in, first_reply, slow_streams, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following, listing
@@ -106,6 +106,17 @@ def _balancing_targets() -> Iterator[Target]:
     yield Target("idempotent calls lost when one of three endpoints is killed", lost, 0, 0, more=False, unit="calls")
     slow = against("balancing", balancing.LEAST_REQUEST, balancing.ROUND_ROBIN, "p99_us")
     yield Target("p99 with one of ten endpoints 100 × slower, against round_robin", slow, 0.1, 0.02, more=False)
+
+
+def _stream_targets() -> Iterator[Target]:
+    for case in slow_streams.WORKS:
+        rate = times(slow_streams.TRANSPORT, case, "per_cpu_s", theirs=failover.OTHER)
+        yield Target(f"{case}, for each second of CPU, against 0.4.0", rate, 0.95)
+    failed = value(slow_streams.SLOW, slow_streams.READERS, "failed")
+    yield Target(f"failures among {slow_streams.READERS}", failed, 0, more=False, unit="streams")
+    for case in slow_streams.UNREAD:
+        growth = value(slow_streams.SLOW, case, "growth")
+        yield Target(f"a server's growth under {case}, against its budget", growth, 1.5, more=False)
 
 
 def _row_targets() -> Iterator[Target]:
@@ -264,6 +275,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from _workflow_targets()
     yield from _shard_targets()
     yield from _balancing_targets()
+    yield from _stream_targets()
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
     yield Target("tiny unary with metrics, against without", metrics, 0.97)
     yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)

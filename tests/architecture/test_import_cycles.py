@@ -38,8 +38,6 @@ BACK_REFERENCES = {
     ("rpc.client.balance.member", "rpc.client.balance.group"),
     ("rpc.client.pool", "rpc.client.balance.group"),
     ("rpc.link.exchange", "rpc.link.connection"),
-    ("rpc.link.inbox", "rpc.link.connection"),
-    ("rpc.link.keepalive", "rpc.link.connection"),
     ("rpc.link.stream", "rpc.link.connection"),
     ("testing.simulation._leases.node", "testing.simulation._leases.cluster"),
     ("testing.simulation.adversary", "testing.simulation.run"),

@@ -101,6 +101,9 @@ UPWARD = {
     "raft._InheritedStore": "SqliteLogStore",
     "rpc.Answering": "ServerCall",
     "rpc.Caller": "Identity",
+    "rpc.Holder": "Stream",
+    "rpc.Receiver": "Connection",
+    "rpc.Watched": "Connection",
 }
 
 
