@@ -16,6 +16,7 @@ CROSS_CUTTING = {
     "faults",
     "interop",
     "interop/js",
+    "interop/tonic",
     "raft/processes",
     "release",
     "schema",
