@@ -139,6 +139,11 @@ def _workflow_targets() -> Iterator[Target]:
     yield Target(queues.RATE, value(queues.SCENARIO, queues.RATE, "figure"), 2, 10)
     task_cpu = against(tasks.SCENARIO, tasks.ON_POSTGRES, tasks.PROCRASTINATE, "cpu_ms")
     yield Target(f"CPU of {tasks.ON_POSTGRES}, against {tasks.PROCRASTINATE}", task_cpu, 0.9, 0.5, more=False)
+    for other, required, goal in ((tasks.ONE_NODE, 1.1, 1.0), (tasks.CELERY, 0.75, 0.4)):
+        job_cpu = against(tasks.SCENARIO, tasks.JOB, other, "cpu_ms")
+        yield Target(f"CPU of {tasks.JOB}, against {other}", job_cpu, required, goal, more=False)
+    start = against(tasks.SCENARIO, tasks.FULL_START, tasks.EMPTY_START, "start_ms")
+    yield Target(f"{tasks.FULL_START}, against {tasks.EMPTY_START}", start, 2, 2, more=False)
     for case in (burst.case(nodes, work) for nodes in workflows.CLUSTERS for work in burst.RUNS):
         yield Target(f"burst on {case}: failures", value(burst.BURST, case, "failed"), 0, 0, more=False, unit="runs")
         yield Target(f"burst on {case}: rate", value(burst.BURST, case, "rate"), 0.6, 0.9)

@@ -59,6 +59,7 @@ nav:
       - Transactions: app/transactions.md
       - Collections: app/collections.md
       - Queries: app/queries.md
+      - Jobs: app/jobs.md
       - Workflows: app/workflows.md
       - Queues and schedules: app/queues.md
       - Web applications: app/web-frameworks.md
@@ -71,6 +72,7 @@ nav:
           - A saga: app/saga.md
           - Your own SQL database: app/sql-database.md
           - Coming from Celery: app/celery.md
+          - Django's tasks: app/django-tasks.md
           - A fan-out over many files: app/fan-out.md
           - Change and test a workflow: app/change-a-workflow.md
           - A failed run: app/failed-run.md
@@ -109,6 +111,7 @@ nav:
       - Converters: reference/converters.md
       - gRPC services: reference/services.md
       - Actors: reference/actors.md
+      - Jobs: reference/jobs.md
       - Workflows and queues: reference/workflows.md
       - Testing: reference/testing.md
       - Clusters: reference/clusters.md

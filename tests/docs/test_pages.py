@@ -64,6 +64,7 @@ NEEDS = {
     "from celery": "celery",
     "from django": "django",
     "--actors members:setup": "django",
+    "--actors member_node": "django",
     "from fastapi": "fastapi",
     "from flask": "flask",
     "from pydantic": "pydantic",
@@ -74,6 +75,7 @@ NEEDS = {
     "from opentelemetry": "opentelemetry",
     "from prometheus_client": "prometheus_client",
 }
+MARKS = {"network-layer.md": [pytest.mark.smoke], "django-tasks.md": [pytest.mark.django6, needs.django_tasks]}
 
 _BLOCK = re.compile(r"^```(\w*) ?([^\n]*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _ONE_COROUTINE = "the programs below are one coroutine"
@@ -88,7 +90,7 @@ _EVENT = re.compile(
 @pytest.mark.timeout(600)  # some start many processes
 @pytest.mark.parametrize(
     "page",
-    [pytest.param(page, marks=[pytest.mark.smoke] * (page.name == "network-layer.md")) for page in PAGES],
+    [pytest.param(page, marks=MARKS.get(page.name, ())) for page in PAGES],
     ids=lambda page: str(page.relative_to(ROOT)),
 )
 @needs.shell
@@ -222,7 +224,7 @@ def test_type_checkers_accept_the_programs(tmp_path: Path) -> None:
                 module = name or f"{page.parent.name}_{page.stem}_{number}.py"
                 (tmp_path / module).write_text(code, "utf-8")
     (tmp_path / "typed_calls.py").write_text((ROOT / "tests/actors/typed_calls.py").read_text("utf-8"), "utf-8")
-    untyped = "celery,grpc,grpc_health.*,nest_asyncio"  # these libraries ship no types
+    untyped = "celery,django.tasks,grpc,grpc_health.*,nest_asyncio"  # these libraries ship no types
     without_types = f"[mypy]\n[mypy-{untyped}]\nignore_missing_imports = True\n"
     (tmp_path / "mypy.ini").write_text(without_types, "utf-8")
     lenient = ["--allow-untyped-defs", "--allow-incomplete-defs", "--allow-untyped-calls"]
