@@ -433,7 +433,7 @@ async def launch_job(context: Any, start: Launch, args: Sequence[Any], keywords:
     request = replay.maker.make(StepKind.STEP, f"launch {target.reference.addressable_type}"[:LONGEST_NAME])
     request.work = _step_for(start, context)
     request.function = _ANY_JOB
-    _describe(request, args, keywords, context.recorder.host.instance, replay.history)
+    _describe(request, args, keywords, context.recorder.host.instance, replay, start=None)
     saved_id = await replay.maker.submit(request)
     return WorkflowRun(target.for_run(saved_id), saved_id)
 
@@ -446,7 +446,7 @@ def child_job(context: Any, target: Target, args: Sequence[Any], keywords: dict[
     request.form = target.method.result
     request.work = Child(target, arguments)
     request.function = _ANY_JOB
-    _describe(request, args, keywords, context.recorder.host.instance, replay.history)
+    _describe(request, args, keywords, context.recorder.host.instance, replay, start=None)
     return _Requested(replay.maker, request, "step")
 
 
