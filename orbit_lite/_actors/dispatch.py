@@ -421,6 +421,10 @@ class Dispatcher:
             try:
                 if cell is None or not cell.may_run():
                     cell = None
+                    if "$" in call.method and sink is None:
+                        answer = await self._shared.hooks.serve_without_cell(call)
+                        if answer is not None:
+                            return (json_copy if is_own else render_json)(answer, "the result")
                     place = await self._locator.find(call, forwards, is_own=is_own, is_retry=retries is not None)
                     if not isinstance(place, Forward):
                         cell = place

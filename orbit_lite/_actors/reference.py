@@ -814,7 +814,7 @@ class ActorContext(ActorAccess):
     def _runs(self) -> Any:
         if self.recorder is None:
             raise ConfigurationError(f"{self.reference.addressable_type} has no method with @workflow")
-        return self.recorder.attachment or cast(Any, self._caller)._workflows.runs_of(self._cell, self.recorder)
+        return self.recorder.attachment or cast(Any, self._caller)._workflows.load().runs_of(self._cell, self.recorder)
 
     def publish(self, event: object) -> None:
         """Send an event to the actor's subscribers, once the running method's changes are saved.

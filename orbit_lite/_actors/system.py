@@ -44,16 +44,10 @@ from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.workers import refuse_while_importing
-
-# `ActorContext` would load it at its first use, in a run's own code. An error of that import would fail the run.
-from orbit_lite._actors.workflows import primitives  # noqa: F401
 from orbit_lite._actors.workflows.activation.engine import Engine
-from orbit_lite._actors.workflows.control.delays import is_delayed
-from orbit_lite._actors.workflows.control.hosting import Workflows, note_programs
-from orbit_lite._actors.workflows.control.strangers import wait_for_steps
+from orbit_lite._actors.workflows.control.loading import LazyWorkflows, note_programs
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.guards import GUARDS
-from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
 from orbit_lite._actors.workflows.step_waits import SYSTEM_METHODS
 from orbit_lite._actors.workflows.stops import waits_for
 from orbit_lite._compat import old_calls
@@ -161,18 +155,20 @@ class ActorSystem(Dispatcher):
             wound=lambda attempt: self.transactions.ask(attempt, wound=True),
             spawn=tasks.spawn,
             is_outage=lambda: had_outage(self._shared.database, _JUST_NOW),
-            lend=lambda *loan: self._workflows.lend(*loan),  # noqa: PLW0108
-            is_delayed=lambda *query: is_delayed(self._shared, deadlocks, *query),
+            lend=lambda *loan: self._workflows.load().lend(*loan),
+            is_delayed=lambda *query: self._workflows.load().is_delayed(*query),
         )
         self.deadlocks: DeadlockDetector = deadlocks
         batcher = Batcher(self.invoke, registry._workflows.queues.get)
-        self._workflows: Workflows = Workflows(Engine(self, registry._workflows, deadlocks, batcher, lister), cells)
+        engine = Engine(self, registry._workflows, deadlocks, batcher, lister)
+        self._workflows: LazyWorkflows = LazyWorkflows(engine, lambda: self._shared)
         _host_queues(registry)
         note_programs(catalog, registry._workflows)
         hooks = Hooks(
             makers={QueueActor: partial(QueueActor, batcher)},
             make_context=context_for,
-            serve_system_method=self._workflows.serve,
+            serve_system_method=lambda *served: self._workflows.load().serve(*served),
+            serve_without_cell=lambda call: self._workflows.load().cold.answer(call),  # noqa: PLW0108
             system_methods=SYSTEM_METHODS,
             guards=GUARDS,
             index_keys=queries.keys_of,
@@ -181,7 +177,7 @@ class ActorSystem(Dispatcher):
             is_locked=None if transactions is None else transactions.locks.has,
             on_gone=lambda cell: self._population.forget(cell),  # noqa: PLW0108
             must_stay=self._workflows.engine.effects.has,
-            wait_for_strangers=wait_for_steps,
+            wait_for_strangers=lambda *place: self._workflows.load().wait_for_strangers(*place),
         )
         shared = Surroundings(
             node_id=node_id,
@@ -224,7 +220,7 @@ class ActorSystem(Dispatcher):
     async def start(self) -> None:
         """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
         refuse_while_importing("starts a node")
-        self._home = HomeLoop(partial(refuse_in_workflow, "call actors"))
+        self._home = HomeLoop(_refuse_workflow)
         if self._sweeper is None and not self._is_draining:
             self._sweeper = create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
             self._queries.start()
@@ -354,6 +350,8 @@ class ActorSystem(Dispatcher):
         limit: seconds until other nodes may run them, and so the time for `on_deactivate`. 0: others may run them
         already, so `on_deactivate` is skipped: what it would save is out of date. Returns how many there were.
         """
+        if self._workflows.loaded is not None:
+            self._workflows.loaded.cold.cut_off()
         lost = {
             reference: cell
             for reference, cell in self._cells.items()
@@ -384,10 +382,11 @@ class ActorSystem(Dispatcher):
 
         has_successors: other nodes take over the actors whose runs would have to wait meanwhile.
         """
-        self._workflows.begin_no_steps()
+        workflows = self._workflows.load()
+        workflows.begin_no_steps()
         self._shared.threads.dismiss_steps()
         move = partial(ActorSystem.move, self) if has_successors else None  # those of this shard
-        finished, cut = await self._workflows.finish_steps(timeout, move)
+        finished, cut = await workflows.finish_steps(timeout, move)
         if cut:
             _log.warning("the steps of %d runs are cut off after a drain of %.1f s, and will run again", cut, timeout)
         return ActorsDrained(finished, cut)
@@ -529,6 +528,12 @@ def threads_of(call: ActorCall) -> Threads | None:
 
 
 actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)
+
+
+def _refuse_workflow() -> None:
+    from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow  # noqa: PLC0415  (see `loading`)
+
+    refuse_in_workflow("call actors")
 
 
 def _host_queues(registry: ActorRegistry) -> None:

@@ -46,6 +46,8 @@ class Hooks(NamedTuple):
     make_context: Callable[[Cell], object]
     #: Serves a call of one of `Cell.system_methods`, in place of `serving.run_saved`.
     serve_system_method: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
+    #: Gets the call of a system method before its actor is looked for. Returns its result; None if it needs a cell.
+    serve_without_cell: Callable[[ActorCall], Awaitable[object]]
     #: The kinds of system methods.
     system_methods: SystemMethods
     #: Forbid uses of the state.

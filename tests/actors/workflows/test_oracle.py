@@ -353,7 +353,7 @@ def test_an_edit_does_no_harm_or_pauses_the_run_until_it_is_rolled_back(code, pl
         started, world = await start(node, code, names_opaque_steps=True)
         await asyncio.sleep(max(plain.ended.values(), default=5) * tenths / 10 + 0.0005)
         # The time may move during the check.
-        stopped = [runs for runs in node.system._workflows._active() if runs.executions.discard(started.id)]
+        stopped = [runs for runs in node.system._workflows.load()._active() if runs.executions.discard(started.id)]
         deploy(node, world, new)
         world.deployed, effects = world.time(), set(world.begun)
         is_reported = bool(await findings_for(node))

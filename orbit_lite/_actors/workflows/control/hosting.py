@@ -7,18 +7,18 @@ without holding the actor. And a call that only sees or stops a run passes a lon
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from contextvars import Context
+from functools import partial
 from typing import Final, TypeVar, cast
 
 from orbit_lite._actors.call import RUNNING, SEEKING, ActorCall
 from orbit_lite._actors.calls import serving
-from orbit_lite._actors.calls.cell import Cell
+from orbit_lite._actors.calls.cell import Cell, Surroundings
 from orbit_lite._actors.calls.outages import Database
 from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.calls.routing import Moved
-from orbit_lite._actors.definition import Catalog
 from orbit_lite._actors.idempotency import key_mark
 from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._actors.runs.reading import saved_run
@@ -29,15 +29,14 @@ from orbit_lite._actors.workflows import messages
 from orbit_lite._actors.workflows.activation.engine import Engine, LateAnswer
 from orbit_lite._actors.workflows.activation.lending import lend
 from orbit_lite._actors.workflows.activation.waiters import give_answer
-from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.control.actor_runs import ActorRuns, runs_in
+from orbit_lite._actors.workflows.control.cold import ColdCalls, arguments_of
+from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.starting import short_digest
-from orbit_lite._actors.workflows.control.strangers import saved_view
-from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._actors.workflows.control.strangers import saved_view, wait_for_steps
 from orbit_lite._actors.workflows.execution.execution import Execution, Origin
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
-from orbit_lite._runtime.program import program_digest
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite._values.methods import refusal
@@ -74,29 +73,16 @@ _MAX_URGENT_SIZE: Final = 8_192
 _QUESTIONS: Final = ("status", "wait")
 
 
-def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
-    """Take the program's digest for each type with workflows, now and when a type is registered.
-
-    Any later, the digest would depend on what the steps have imported, or on files that are not running yet.
-    """
-
-    def note() -> None:
-        for name, hosted in catalog.types.items():
-            if name in declared.programs:
-                continue
-            if any(is_workflow(method.function) for method in hosted.methods.values()):
-                declared.programs[name] = program_digest(hosted.cls)
-
-    catalog.watchers[note] = None
-    note()
-
-
 class Workflows:
-    """The workflows of one actor system. cells: its active actors."""
+    """The workflows of one actor system."""
 
-    def __init__(self, engine: Engine, cells: Mapping[AddressableReference, Cell]) -> None:
+    def __init__(self, engine: Engine, shared: Surroundings) -> None:
         self.engine = engine
-        self._cells = cells
+        self.cold = ColdCalls(engine, shared)
+        #: See `delays` and `strangers`.
+        self.is_delayed = partial(is_delayed, shared, engine.deadlocks)
+        self.wait_for_strangers = wait_for_steps
+        self._cells = shared.cells
         #: The loop time of the next answer to a launcher, while those are spaced out.
         self._next_answer = 0.0
         engine.effects.resume = self._resume
@@ -204,7 +190,10 @@ class Workflows:
             raise DrainingError("the node is shutting down: wait for the run on another one")
         if is_wait and call.is_accepted:
             with suppress(OrbitError, IndexError):  # the call fails in its turn
-                call.awaited = str(_arguments_of(call)[0])
+                call.awaited = str(arguments_of(call)[0])
+
+        if call.method == WORKFLOW and cell.mailbox.state is MailboxState.NEW and await self.cold.expire(cell, call):
+            return give(None, "the result")
 
         began = cell.loop.time()
         try:
@@ -239,7 +228,7 @@ class Workflows:
             return None
         method, _, operation = call.method.partition("$")
         try:
-            request = messages.parse_run_request(operation, *_arguments_of(call))
+            request = messages.parse_run_request(operation, *arguments_of(call))
         except (OrbitError, LookupError, TypeError, ValueError):  # its turn reports that
             return None
         runs = runs_in(cell)
@@ -298,7 +287,7 @@ class Workflows:
         if call.size > _MAX_URGENT_SIZE or delivery_of(call.id):
             return None
         try:
-            arguments = _arguments_of(call)
+            arguments = arguments_of(call)
             if call.method == WORKFLOW:
                 request = messages.parse(arguments)
             else:
@@ -373,10 +362,6 @@ class Workflows:
             return await _while_running(call, run())
         finally:
             cell.lifecycle.close_unused()
-
-
-def _arguments_of(call: ActorCall) -> Sequence[Json]:
-    return call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
 
 
 async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:

@@ -477,7 +477,7 @@ async def test_a_lone_step_that_is_lost_at_once_has_left_its_trace(node, new, ch
     run = await node.start(flow)
     await asyncio.sleep(0.01)
     new.is_new = True
-    next(node.system._workflows._active()).executions.by_run[run.id].stop()
+    next(node.system._workflows.load()._active()).executions.by_run[run.id].stop()
     await asyncio.sleep(60)
     assert await run.status() == ("paused" if change == "order" else "completed")
     assert keys[:2] == keys[:1] * (1 if change == "order" else 2)

@@ -1,0 +1,303 @@
+"""Serves the calls about runs that need none of the user's code, without activating their actor.
+
+    call                     where               what makes it safe
+    a launch that will       any node that has   The store takes it only if the actor has no record, no claim, and no
+    wait long in its queue   the class           answer to this call. So it disturbs no activation, and counts once.
+    a question about a run   the same            The store confirms afterwards that the record which was read is the
+    that has ended                               latest, and durable. An ended run may be retried, replaced or deleted.
+    the expiry of a run      the actor's home    A claim, as for an activation, refuses late commits of earlier lives.
+
+All three use the rows and rules of an activation, through a `RunWriter`. Whatever is unusual, and every error that has
+changed nothing, is left to an activation. So the guess that a wait will be long decides only the cost. A class with
+`on_activate` or `on_deactivate` is always activated.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from typing import Final, TypeVar, cast
+
+from orbit_lite._actors.call import SAVING, SEEKING, ActorCall
+from orbit_lite._actors.calls.cell import Cell, Surroundings
+from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.collections.discovery import NoState
+from orbit_lite._actors.definition import ActorDefinition, check_names
+from orbit_lite._actors.mailbox import MailboxState
+from orbit_lite._actors.queues.declaring import queue_of
+from orbit_lite._actors.queues.messages import TicketEvent, Wait
+from orbit_lite._actors.runs.links import Ticket
+from orbit_lite._actors.runs.rows import RunView
+from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._actors.state import StateType
+from orbit_lite._actors.turns.activation import Activation
+from orbit_lite._actors.turns.repeats import Repeats
+from orbit_lite._actors.workflows import messages
+from orbit_lite._actors.workflows.activation.engine import Engine
+from orbit_lite._actors.workflows.activation.queueing import give_ticket, schedule_check
+from orbit_lite._actors.workflows.activation.reports import mark_due
+from orbit_lite._actors.workflows.activation.writer import RunWriter
+from orbit_lite._actors.workflows.control.operations import expect_run, expire
+from orbit_lite._actors.workflows.control.starting import add_new_run, new_run
+from orbit_lite._runtime.futures import settle
+from orbit_lite._values.arguments import parse_arguments, render_json
+from orbit_lite._values.methods import Method
+from orbit_lite.background import create_task
+from orbit_lite.errors import CommitRefused, LeaseExpired, OrbitError
+from orbit_lite.model import AddressableReference, Attempt, Change, ChangeSet, Json, Life, Records
+from orbit_lite.model._rows import ActorPage, GetActors
+from orbit_lite.model.records import UNCLAIMED, delivery_of
+
+_Result = TypeVar("_Result")
+
+#: Seconds for which the answer to a launch waits until the queue knows the run.
+_QUEUE_PATIENCE: Final = 1.0
+#: The options of a launch that need no activation. A new actor has no run that `rerun` could replace.
+_PLAIN_OPTIONS: Final = frozenset({"queue_key", "priority", "rerun"})
+
+
+class ColdCalls:
+    """The calls that one actor system serves without an activation."""
+
+    def __init__(self, engine: Engine, shared: Surroundings) -> None:
+        self._engine = engine
+        self._shared = shared
+        self._records = cast(Records, shared.records)
+        self._is_possible = hasattr(shared.records, "_peek")  # a program may have written its own `Records`
+        #: The calls that `answer` is serving.
+        self._calls: dict[ActorCall, None] = {}
+        #: By actor, done when its launch has ended.
+        self._launches: dict[AddressableReference, asyncio.Future[None]] = {}
+
+    def _may_serve(self, actor_type: ActorDefinition, call: ActorCall) -> bool:
+        if actor_type.activates or actor_type.deactivates or call.transaction is not None:
+            return False
+        database = self._shared.database
+        return self._is_possible and not self._engine.is_draining and (database is None or not database.has_strangers)
+
+    def _writer(self, actor_type: ActorDefinition, actor: AddressableReference, life: Life, state: bytes) -> RunWriter:
+        activation = Activation(actor, life, state, now=0.0)
+        return RunWriter(self._engine, actor_type, activation, self._records, RunRows(activation, self._records))
+
+    async def answer(self, call: ActorCall) -> RunView | None:
+        """Serve a call whose actor has no cell here. Return None if it needs an activation. Raises OrbitError."""
+        name, _, operation = call.method.partition("$")
+        if operation not in ("start", "status", "wait"):
+            return None
+        shared = self._shared
+        actor_type = shared.find_type(call.reference.addressable_type)
+        if actor_type is None or call.method not in actor_type.methods or not self._may_serve(actor_type, call):
+            return None
+        workflow = actor_type.methods[name]
+        if operation == "start" and not self._launches and self._long_queue(workflow) is None:
+            return None
+        check_names(call.reference, call.method)
+        actor = call.reference = actor_type.canonical(call.reference, call.method)
+        if actor in shared.cells or shared.ownership.known_home(actor) not in (None, shared.node_id):
+            return None
+        if shared.ownership.permit() is None:
+            return None
+        self._calls[call] = None
+        try:
+            if operation == "start":
+                return await self._launch_in_order(call, actor_type, workflow)
+            return await _attempt(call, self._ended_run(call, actor_type, name, operation))
+        finally:
+            del self._calls[call]
+
+    def cut_off(self) -> None:
+        """End the calls if the node has lost its lease, so that their callers ask another node in time."""
+        if self._shared.ownership.permit() is None:
+            for call in list(self._calls):
+                call.cut(f"the cluster has no word from node {self._shared.node_id}", LeaseExpired)
+
+    # ------------------------------------------------------------ questions
+
+    async def _ended_run(
+        self, call: ActorCall, actor_type: ActorDefinition, method: str, operation: str
+    ) -> RunView | None:
+        actor = call.reference
+        request = messages.parse_run_request(operation, *arguments_of(call))
+        life = await self._records._peek(actor)  # noqa: SLF001
+        if life is None or not life.version:
+            return None
+        saved = await self._writer(actor_type, actor, life, b"").rows.run(request.run_id)
+        run = expect_run(actor, saved, request, method)
+        return run.view() if run.status in ENDED and await self._is_confirmed(actor, life) else None
+
+    async def _is_confirmed(self, actor: AddressableReference, life: Life) -> bool:
+        """Return whether a record is the latest one, and durable. Raises OrbitError."""
+        if self._shared.database is not None:  # it may show a commit that its standby lacks; only a write waits for it
+            await self._records.commit(ChangeSet((Change(actor, life.epoch, life.version, life.version),)))
+            return True
+        [page] = await self._records.read([GetActors([actor])], is_fresh=True)
+        [latest] = cast(ActorPage, page).actors
+        return (latest.epoch, latest.version) == (life.epoch, life.version)
+
+    # ------------------------------------------------------------ launches
+
+    def _long_queue(self, workflow: Method) -> str | None:
+        """Return the name of a workflow's queue, if a run is expected to wait there for long."""
+        queue = queue_of(workflow)
+        return queue.name if queue is not None and queue.name in self._engine.batcher.long_queues else None
+
+    async def _launch_in_order(self, call: ActorCall, actor_type: ActorDefinition, workflow: Method) -> RunView | None:
+        """Launch a run. Later launches on its actor wait, as they would in its mailbox."""
+        actor = call.reference
+        if actor in self._launches:
+            return await _attempt(call, asyncio.shield(self._launches[actor]))
+        ended = self._launches[actor] = asyncio.get_running_loop().create_future()
+        try:
+            launch = await _attempt(call, self._prepare(call, actor_type, workflow))
+            return None if launch is None else await launch.save(call)
+        finally:
+            del self._launches[actor]
+            ended.set_result(None)
+
+    async def _prepare(self, call: ActorCall, actor_type: ActorDefinition, workflow: Method) -> _Launch | None:
+        """Return a launch that is ready to be saved, unless it needs an activation."""
+        queue = self._long_queue(workflow)
+        states = cast(StateType, actor_type.state)
+        if queue is None or states.default is None or not states.is_init_constant or self._has_indexes(actor_type):
+            return None
+        call.identify()
+        start = messages.parse_start(*arguments_of(call))
+        is_plain = not start.waits and _PLAIN_OPTIONS.issuperset(start.placement or ())
+        if not is_plain or call.attempt not in (Attempt.FIRST, Attempt.KEYED):
+            return None
+        life = await self._records._peek(call.reference)  # noqa: SLF001
+        if life is None or life.epoch != UNCLAIMED:
+            return None
+        writer = self._writer(actor_type, call.reference, life, states.default)
+        salt = f"{self._shared.node_id} {self._engine.batcher.next_serial()}"
+        run = await new_run(writer, workflow.name, start.run_id, start.arguments, key=call.id, salt=salt)
+        ticket = await give_ticket(writer, run, queue, start.placement, is_new=True)
+        schedule_check(writer, ticket)
+        add_new_run(writer, run)
+        view = run.view()
+        writer.activation.keep(states.default)
+        answers = Repeats.of_new_actor(call.id).to_save(call, render_json(view, "the result"), actor_type.methods)
+        return _Launch(writer, workflow, ticket, writer.activation.change(*answers), view)
+
+    def _has_indexes(self, actor_type: ActorDefinition) -> bool:
+        return self._shared.hooks.index_keys(actor_type.name, None) is not None
+
+    # ------------------------------------------------------------ expiry
+
+    async def expire(self, cell: Cell, call: ActorCall) -> bool:
+        """Serve a call of WORKFLOW if it is an expiry, and the first call of a new cell. Return whether it is done."""
+        if not delivery_of(call.id) or cell.system_calls > 1 or not self._may_serve(cell.actor_type, call):
+            return False
+        try:
+            is_done = await _attempt(call, self._expire(cell, call))
+        except BaseException:
+            cell.lifecycle.close_unused()
+            raise
+        if is_done:
+            cell.system_calls -= 1  # it has had no turn
+            cell.lifecycle.close_unused()
+        elif cell.mailbox.state is MailboxState.CLOSED:
+            raise Moved("the actor has left meanwhile")
+        return bool(is_done)
+
+    async def _expire(self, cell: Cell, call: ActorCall) -> bool:
+        actor = cell.reference
+        operation, run_id, *_ = arguments_of(call)
+        if operation != "expire" or self._has_indexes(cell.actor_type):
+            return False
+        life = await self._records._peek(actor)  # noqa: SLF001
+        # The claim must precede that of any activation, which it would end.
+        if life is None or not life.version or cell.mailbox.state is not MailboxState.NEW or not cell.may_run():
+            return False
+        life = await self._records.claim(actor)
+        writer = self._writer(cell.actor_type, actor, life, life.state or b"")
+        run = await writer.rows.run(str(run_id))
+        if run is None or run.status not in ENDED or life.index_keys:
+            return False
+        is_all_gone = await expire(writer, run, has_state=cast(StateType, cell.actor_type.state).cls is not NoState)
+        writer.activation.keep(None if is_all_gone else life.state)
+        answers = Repeats().to_save(call, "null", cell.actor_type.methods)
+        await self._records.commit(ChangeSet((writer.activation.change(*answers),)))
+        return True
+
+
+class _Launch:
+    """The first run of an actor, on its way to the store and to its queue, even if its caller leaves.
+
+    As with an activation, the run has a scheduled call that reports it again, until its queue has answered.
+    """
+
+    def __init__(self, writer: RunWriter, workflow: Method, ticket: Ticket, change: Change, view: RunView) -> None:
+        self._writer = writer
+        self._workflow = workflow
+        self._ticket = ticket
+        self._change = change
+        self._view = view
+        self._loop = asyncio.get_running_loop()
+        self._reported: asyncio.Future[None] = self._loop.create_future()
+
+    async def save(self, call: ActorCall) -> RunView | None:
+        """Return the run once it is saved; None if nothing has changed. Raises OrbitError if that is unknown."""
+        creation = create_task(self._writer.records._create(self._change), name="launch")  # noqa: SLF001
+        creation.add_done_callback(self._report, context=Context())
+        try:
+            await call.wait_for(cast("asyncio.Future[None]", creation), SAVING)
+        except CommitRefused:
+            call.stage = SEEKING
+            call.task = None
+            return None
+        # The actor's next run may reach the queue from another node, and must not pass this one.
+        patience = min((call.deadline - self._loop.time()) / 4, _QUEUE_PATIENCE)
+        timer = self._loop.call_later(patience, self._stop_waiting)
+        try:
+            with suppress(OrbitError):  # the run is accepted, and its launcher must hear that
+                await _attempt(call, self._reported)
+        finally:
+            timer.cancel()
+        return self._view
+
+    def _stop_waiting(self) -> None:
+        self._writer.engine.batcher.long_queues.discard(self._ticket.queue)  # further launches need not wait for it
+        settle([self._reported], None)
+
+    def _report(self, creation: asyncio.Task[int]) -> None:
+        if not creation.cancelled() and creation.exception() is None:
+            answer = self._writer.engine.batcher.notify(TicketEvent.ENTER, self._ticket)
+            answer.add_done_callback(partial(self._mark, creation.result()))
+
+    def _mark(self, epoch: int, answer: asyncio.Future[Wait]) -> None:
+        """Give a run that waits for long its mark. The store refuses that if the actor was used meanwhile."""
+        settle([self._reported], None)
+        writer = self._writer
+        due = mark_due(writer, self._workflow, self._ticket, answer.result())
+        if due:
+            version = self._change.version
+            mark = Change(writer.reference, epoch, version, version, later=(writer.wake(self._ticket.run, due),))
+            writer.records.commit(ChangeSet((mark,)))
+
+
+def arguments_of(call: ActorCall) -> Sequence[Json]:
+    """Return the arguments of a call that has not had its turn. Raises OrbitError."""
+    return call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
+
+
+async def _attempt(call: ActorCall, work: Awaitable[_Result]) -> _Result | None:
+    """Await work that a turn can repeat. Raises OrbitError if the call is cut off or expires.
+
+    Return None if the work fails, as for wrong arguments: the turn reports that.
+    """
+    call.enter(SEEKING)
+    try:
+        return await work
+    except (asyncio.CancelledError, Exception) as error:
+        if call.was_cut() and call.ending is not None:
+            raise call.ending from error
+        if isinstance(error, asyncio.CancelledError):
+            raise
+        return None
+    finally:
+        call.task = None

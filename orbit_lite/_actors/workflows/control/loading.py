@@ -1,0 +1,88 @@
+"""Imports the workflow engine once an actor system needs it, which spares all other programs much of their start.
+
+That is when a class with workflows is registered, so that no run waits for an import, or fails by one. A class without
+workflows needs the engine only for a keyed scheduled call, or for the runs that an earlier class has left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from threading import Lock
+from typing import TYPE_CHECKING
+
+from orbit_lite._actors.calls.cell import Cell, Surroundings
+from orbit_lite._actors.definition import Catalog
+from orbit_lite._actors.workflows.activation.engine import Engine
+from orbit_lite._actors.workflows.catalog import WorkflowCatalog
+from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._runtime.program import program_digest
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.workflows.control.hosting import Workflows
+
+
+class LazyWorkflows:
+    """The `Workflows` of one actor system. Until they are loaded, no actor has a run in memory."""
+
+    def __init__(self, engine: Engine, shared: Callable[[], Surroundings]) -> None:
+        self.engine = engine
+        self.loaded: Workflows | None = None
+        self._shared = shared
+        self._lock = Lock()
+        self._is_draining = False
+
+    def load(self) -> Workflows:
+        """Return the workflows, to any thread."""
+        if self.loaded is None:
+            workflows = _import_engine()
+            with self._lock:
+                if self.loaded is None:
+                    self.loaded = workflows(self.engine, self._shared())
+                    if self._is_draining:
+                        self.loaded.drain()
+        return self.loaded
+
+    @property
+    def executions(self) -> int:
+        """See `Workflows`."""
+        return 0 if self.loaded is None else self.loaded.executions
+
+    def is_working(self, cell: Cell) -> bool:
+        """See `Workflows`."""
+        return self.loaded is not None and self.loaded.is_working(cell)
+
+    def is_awaited(self, cell: Cell) -> bool:
+        """See `Workflows`."""
+        return self.loaded is not None and self.loaded.is_awaited(cell)
+
+    def drain(self) -> None:
+        """See `Workflows`. A running method may load them later."""
+        self._is_draining = True
+        if self.loaded is not None:
+            self.loaded.drain()
+
+
+def _import_engine() -> type[Workflows]:
+    # `ActorContext` would load `primitives` at its first use, in a run's own code.
+    from orbit_lite._actors.workflows import primitives  # noqa: F401, PLC0415
+    from orbit_lite._actors.workflows.control.hosting import Workflows  # noqa: PLC0415
+
+    return Workflows
+
+
+def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
+    """Import the engine and take the program's digest for each type with workflows, now and when one is registered.
+
+    Any later, the digest would depend on what the steps have imported, or on files that are not running yet.
+    """
+
+    def note() -> None:
+        for name, hosted in catalog.types.items():
+            if name in declared.programs:
+                continue
+            if any(is_workflow(method.function) for method in hosted.methods.values()):
+                _import_engine()
+                declared.programs[name] = program_digest(hosted.cls)
+
+    catalog.watchers[note] = None
+    note()

@@ -1,0 +1,248 @@
+"""Launches, questions and expiries that activate no actor, and what may go wrong meanwhile."""
+
+import asyncio
+import json
+import random
+from collections import Counter
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import Queue, actor, workflow
+from orbit_lite._actors.calls.lifecycle import Lifecycle
+from orbit_lite._actors.queues import actor as queue_actor
+from orbit_lite._actors.queues.batcher import Batcher
+from orbit_lite._store.journal import Journal
+from orbit_lite.errors import CommitRefused, InvocationFailed, RunNotFound
+from orbit_lite.model import AddressableReference, Attempt, Change, ChangeSet, InvocationRequest
+from orbit_lite.model.records import UNCLAIMED
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+
+pytestmark = pytest.mark.real_loop
+
+KEEP = 100
+ran = []
+JOB = AddressableReference.of("Job", "a")
+
+
+async def note(name: str, seconds: float) -> str:
+    ran.append(name)
+    await asyncio.sleep(seconds)
+    if name == "fails once" and ran.count(name) == 1:
+        raise ValueError(name)
+    return name
+
+
+class Work:
+    @workflow(queue=Queue("q", concurrency=1), keep=KEEP)
+    async def run(self, name: str, seconds: float = 1) -> str:
+        return await self.context.step("note", note, name, seconds)
+
+
+@actor("Job")
+class Job(Work):
+    pass
+
+
+@dataclass
+class Count:
+    value: int = 7
+
+
+@actor("Counting")
+class Counting(Work):
+    state: Count
+
+    async def add(self) -> int:
+        self.state.value += 1
+        self.context.deactivate()
+        return self.state.value
+
+
+@actor("Hooked")
+class Hooked(Work):
+    async def on_activate(self) -> None:
+        pass
+
+
+@pytest.fixture(autouse=True)
+def activations(monkeypatch):
+    """Let each wait count as long. Return how often each key was activated."""
+    counts, make = Counter(), Lifecycle._make
+
+    def counted(lifecycle, claimed):
+        counts[lifecycle._cell.reference.key.value] += 1
+        make(lifecycle, claimed)
+
+    ran.clear()
+    monkeypatch.setattr(Lifecycle, "_make", counted)
+    monkeypatch.setattr(queue_actor, "_SHORT_DEPTH", 0)
+    monkeypatch.setattr(queue_actor, "_SHORT_DEPTH_IF_FAST", 0)
+    return counts
+
+
+async def fill(node):
+    """Keep the queue busy for 30 seconds."""
+    for key in ("first", "second"):
+        await node.launch(node.actor(Job, key).run, key, 15)
+    await asyncio.sleep(0.1)
+
+
+@asynccontextmanager
+async def busy_node():
+    async with MemoryNode(actors=[Job, Counting, Hooked]) as node:
+        await fill(node)
+        yield node
+
+
+@pytest.mark.parametrize(("cls", "expected"), [(Job, [0, 1, 1, 1]), (Counting, [0, 1, 1, 1]), (Hooked, [1, 2, 3, 4])])
+@virtual_time
+async def test_only_the_run_itself_activates_an_actor_without_hooks(cls, expected, activations):
+    async with busy_node() as node:
+        run = await node.launch(node.actor(cls, "a").run, "a")
+        await asyncio.sleep(25)
+        counts = [activations["a"]]
+        await asyncio.sleep(25)
+        counts.append(activations["a"])
+        assert (await run.status(), await run.result()) == ("completed", "a")
+        counts.append(activations["a"])
+        await node.restart()
+        await asyncio.sleep(KEEP)
+        assert [*counts, activations["a"]] == expected
+        records = node.system._shared.records
+        assert not await records.recorded(run.actor)
+        assert ((await records._peek(run.actor)).epoch == UNCLAIMED) == (cls is not Counting)
+        with pytest.raises(RunNotFound):
+            await run.status()
+
+
+@virtual_time
+async def test_an_expiry_keeps_the_state_and_the_other_runs_and_refuses_late_commits():
+    async with busy_node() as node:
+        counting, records = node.actor(Counting, "a"), node.system._shared.records
+        early = await node.launch(counting.run, "early")
+        late = await node.launch(counting.run, "late", 50)
+        await late.result()
+        assert await counting.add() == 8
+        life = await records._peek(late.actor)
+        await asyncio.sleep(KEEP - 25)
+        with pytest.raises(CommitRefused):  # it builds on a lost commit, whose version the expiry has taken
+            await records.commit(ChangeSet([Change(late.actor, life.epoch, life.version + 1, life.version + 2, b"{}")]))
+        with pytest.raises(RunNotFound):
+            await early.status()
+        assert (await late.result(), await counting.add()) == ("late", 9)
+
+
+@pytest.mark.parametrize("attempt", [Attempt.FIRST, Attempt.IF_DURABLE])
+@pytest.mark.parametrize("call_id", ["a-caller-xyz-5", "chosen"])
+@pytest.mark.parametrize("pause", [0, KEEP + 50], ids=["at once", "after the actor's deletion"])
+@virtual_time
+async def test_a_launch_that_arrives_twice_runs_once(call_id, attempt, pause, activations):
+    def send(attempt):
+        request = InvocationRequest(JOB, "run$start", json.dumps([None, '["a"]']), call_id=call_id, attempt=attempt)
+        return node.system.handle(request, source=None)
+
+    async with busy_node() as node:
+        answer = await send(Attempt.FIRST)
+        assert not activations["a"]
+        await asyncio.sleep(pause)
+        await fill(node)
+        assert await send(attempt) == answer
+        await asyncio.sleep(KEEP)
+    assert ran.count("a") == 1
+
+
+@virtual_time
+async def test_an_id_and_an_idempotency_key_lead_to_their_run(activations):
+    async with busy_node() as node:
+
+        async def launch_both():
+            by_id = await node.launch(node.actor(Job, "a").run, "a", id="once")
+            return by_id.id, (await node.launch(node.actor(Job, "b", idempotency_key="k").run, "b")).id
+
+        ids = await launch_both()
+        assert activations["a"] + activations["b"] == 0
+        assert await launch_both() == ids
+        await asyncio.sleep(50)
+    assert ran[2:] == ["a", "b"]
+
+
+@virtual_time
+async def test_launches_on_one_new_actor_keep_their_order():
+    async with busy_node() as node:
+        await asyncio.gather(*(node.launch(node.actor(Job, "a").run, name) for name in "abcde"))
+        await asyncio.sleep(50)
+    assert ran[2:] == [*"abcde"]
+
+
+@virtual_time
+async def test_wrong_arguments_are_refused_and_save_nothing():
+    async with busy_node() as node:
+        with pytest.raises(InvocationFailed, match="name"):
+            await node.system.invoke(JOB, "run$start", [None, "[1]"])
+        assert not [run async for run in node.runs(node.actor(Job, "a").run)]
+
+
+@virtual_time
+async def test_a_run_whose_ticket_is_lost_keeps_its_priority(monkeypatch, activations):
+    async with busy_node() as node:
+        with monkeypatch.context() as patch:
+            patch.setattr(Batcher, "notify", lambda *_: asyncio.Future())
+            await node.launch(node.actor(Job, "a").run, "urgent", priority=1)
+        assert not activations["a"]
+        await asyncio.sleep(50)
+    assert ran == ["first", "urgent", "second"]
+
+
+@virtual_time
+async def test_a_question_is_not_answered_from_a_record_that_has_changed(monkeypatch):
+    """A member that lags reads such a record."""
+    read = Journal.read
+
+    async def retry_first(journal, questions, *, is_fresh=False):
+        if is_fresh:
+            monkeypatch.setattr(Journal, "read", read)
+            await run.retry()
+        return await read(journal, questions, is_fresh=is_fresh)
+
+    async with busy_node() as node:
+        run = await node.launch(node.actor(Job, "a").run, "fails once")
+        await asyncio.sleep(50)
+        assert await run.status() == "failed"
+        monkeypatch.setattr(Journal, "read", retry_first)
+        assert await run.result() == "fails once"
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
+def test_each_launch_has_one_run_under_kills_and_partitions(seed, activations):
+    cluster, chance, keys = MemoryCluster(actors=[Job], seed=seed), random.Random(seed), [*map(str, range(40))]
+
+    async def disturb(name):
+        await asyncio.sleep(chance.uniform(0, 0.03))
+        is_kill = chance.random() < 0.5
+        (cluster.kill if is_kill else cluster.isolate)(name)
+        await asyncio.sleep(chance.uniform(0, 8))
+        cluster.restart(name) if is_kill else cluster.heal()
+
+    async def launch(key):
+        await asyncio.sleep(chance.uniform(0, 0.03))
+        return await cluster.launch(cluster.actor(Job, key).run, key, 0.1)
+
+    async def scene():
+        await fill(cluster)
+        runs = await asyncio.gather(*map(launch, keys[:10]))
+        for at in (10, 20, 30):
+            _, *more = await asyncio.gather(disturb(f"n{at // 10}"), *map(launch, keys[at : at + 10]))
+            runs += more
+        assert any(not activations[key] for key in keys)
+        assert [await run.result(KEEP) for run in runs] == keys
+        assert sorted([run.actor.key.value async for run in cluster.runs(Job.run)]) == sorted(
+            [*keys, "first", "second"]
+        )
+        await asyncio.sleep(KEEP - 2)
+        await disturb("n1")
+        await asyncio.sleep(30)
+        assert not [run async for run in cluster.runs(Job.run)]
+
+    cluster.play(scene())
