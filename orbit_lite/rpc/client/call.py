@@ -82,6 +82,7 @@ class ClientCall(Generic[Q, R]):
 
     _make_stream: Callable[..., ClientStream[R]] = ClientStream
     _attempts: Attempts[Any] | None = None  # set by a channel that retries
+    _make_attempts: Callable[[Method, Deadline | None], Attempts[Any]] | None = None  # or this, until one has failed
     _kept_bytes = 0
     _resent = 0
     _direct: Stream | None = None  # takes the next message at once: no earlier message waits or is half sent
@@ -403,6 +404,8 @@ class ClientCall(Generic[Q, R]):
 
     async def _recover(self, failed: ClientStream[R]) -> None:
         """Replace the stream that has failed, or raise the call's error."""
+        if self._attempts is None and self._make_attempts is not None:
+            self._attempts = self._make_attempts(self.method, failed.deadline)
         is_committed = self._kept is None or (failed.has_reply and not self.method.is_unary)
         try:
             if not is_committed:
@@ -459,7 +462,7 @@ class ClientCall(Generic[Q, R]):
                 await self._exit_interceptors(failed.failure)
             except OrbitError as replacement:
                 failed.failure = replacement
-        await attempts.run(begin, after=failed.failure)
+        await attempts.run(begin, after=failed.failure, is_whole=False)
 
     def _replace_stream(self, caller: Caller, metadata: Metadata, deadline: Deadline | None) -> None:
         self._stream.forget_failure()

@@ -125,7 +125,7 @@ class PoolEndpoint:
         self.is_optional = False
         #: Called after each dial that succeeds.
         self.on_connected: Callable[[], object] = lambda: None
-        self._policy = policy
+        self.policy = policy
         self._budget = RetryBudget(policy.config)
         self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint)
         self.latency: float | None = None
@@ -243,8 +243,8 @@ class PoolEndpoint:
 
     def retry_rules(self, path: str, *, idempotent: bool = False) -> RetryRules:
         """Return how calls of a method are retried. idempotent: even if the settings do not list the method."""
-        is_idempotent = idempotent or path in self._policy.config.idempotent_methods
-        return RetryRules(path, self._policy, self._budget, is_idempotent)
+        is_idempotent = idempotent or path in self.policy.config.idempotent_methods
+        return RetryRules(path, self.policy, self._budget, is_idempotent)
 
     # ------------------------------------------------------------ carrying out what was decided
 

@@ -84,13 +84,14 @@ class PooledChannel(CallMethods):
             raise DeadlineExceeded(problem, executed=Executed.NO, peer=self.endpoint.url) from error
 
     def _new_call(self, method: Method, metadata: Metadata, deadline: Deadline | None) -> ClientCall[Any, Any]:
-        attempts = None
-        if self._retry:
+        attempts = None  # for speed, they are made only when they have something to decide
+        if self._retry and (not method.is_unary or method.path in self._endpoint.policy.config.idempotent_methods):
             attempts = self._attempts_of(method, deadline)
-            if self._endpoint.config.attempt_timeout is not None:
-                deadline = attempts.attempt_deadline
+            deadline = attempts.attempt_deadline
         call: ClientCall[Any, Any] = ClientCall(self._caller_of(method, deadline), method, metadata, deadline)
-        call._attempts = attempts
+        if self._retry:
+            call._attempts = attempts
+            call._make_attempts = self._attempts_of
         return call
 
     def _attempts_of(self, method: Method, deadline: Deadline | None) -> PoolAttempts:

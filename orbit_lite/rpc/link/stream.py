@@ -60,13 +60,13 @@ class Stream:
     __slots__ = (
         "_aborted",
         "_data",
-        "_has_body",
         "_send_ended",
         "_waiters",
         "connection",
         "eviction",
         "failure",
         "h2",
+        "has_body",
         "head",
         "on_failure",
         "receive_ended",
@@ -79,7 +79,7 @@ class Stream:
         # A unary call's stream has one piece of data and at most one waiter, so lists are only created when needed.
         self._data: list[tuple[bytes, int]] | tuple[()] = ()
         self._waiters: list[Wakeup] | tuple[()] = ()
-        self._has_body = False
+        self.has_body = False
         self._send_ended = False
         self._aborted = False
         self.h2 = h2
@@ -102,7 +102,7 @@ class Stream:
         self.head = head
         self.receive_ended = ends
         if data:
-            self._has_body = True
+            self.has_body = True
             self._data = [(data, size)]
             if size:
                 self.connection.backlog.hold(self, size)
@@ -121,7 +121,7 @@ class Stream:
     def on_data(self, data: bytes, size: int, ends: bool) -> None:
         """Store DATA. size: what it counts in flow control, padding included. ends: nothing follows."""
         if data and not self._aborted:  # the budget may end a stream between two events of one read
-            self._has_body = True
+            self.has_body = True
             self.connection.backlog.hold(self, size)
             waiting = self._data
             if waiting and len(data) < _SMALL and len(waiting[-1][0]) < _MERGED:
@@ -140,7 +140,7 @@ class Stream:
         """Store a complete response. Its flow control is settled already."""
         self.head = head
         self.tail = tail
-        self._has_body = True
+        self.has_body = True
         self._data = [(data, 0)]
         self.receive_ended = True
         if self._waiters:
@@ -203,7 +203,7 @@ class Stream:
     @property
     def is_head_only(self) -> bool:
         """Whether the peer's message is a header block without DATA."""
-        return self.receive_ended and self.tail is None and not self._has_body
+        return self.receive_ended and self.tail is None and not self.has_body
 
     @property
     def is_complete(self) -> bool:

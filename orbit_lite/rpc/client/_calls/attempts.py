@@ -44,18 +44,17 @@ class Attempts(ABC, Generic[C]):
         is_unary: False for a stream, which `attempt_timeout` does not limit.
     """
 
-    #: The number of attempts that have got a channel.
-    count = 0
-    #: The channel of the latest attempt; None if none could be picked.
-    channel: C | None = None
-    _retries: Retries | None = None
-    _may_have_run = False
-
     def __init__(self, rules: RetryRules, deadline: float, *, is_unary: bool) -> None:
         self.rules = rules
         self.deadline = deadline
         self.is_unary = is_unary
+        #: The number of attempts that have got a channel.
+        self.count = 0
+        #: The channel of the latest attempt; None if none could be picked.
+        self.channel: C | None = None
         self._attempt_ends = deadline
+        self._retries: Retries | None = None
+        self._may_have_run = False
 
     # ---------------------------------------------------------------- for subclasses
 
@@ -76,11 +75,14 @@ class Attempts(ABC, Generic[C]):
 
     # ---------------------------------------------------------------- the loop
 
-    async def run(self, attempt: Callable[[C], Awaitable[T]], *, after: OrbitError | None = None) -> T:
+    async def run(
+        self, attempt: Callable[[C], Awaitable[T]], *, after: OrbitError | None = None, is_whole: bool = True
+    ) -> T:
         """Return the result of the first attempt that raises no OrbitError. Raises the error of the last attempt.
 
         Args:
             after: the error of the latest attempt, if that has failed outside of this method.
+            is_whole: False if `attempt` only begins an attempt. Call `succeeded` or this method when that has ended.
         """
         try:
             while True:
@@ -93,10 +95,14 @@ class Attempts(ABC, Generic[C]):
                 try:
                     channel = await self.pick()
                     self.begin(channel)
-                    return await attempt(channel)
+                    result = await attempt(channel)
                 except OrbitError as error:
                     self.channel = channel
                     after = error
+                else:
+                    if is_whole and not self.rules.budget.is_full:
+                        self.succeeded()
+                    return result
         finally:
             del after  # breaks the cycle between the error's traceback and this frame
 
@@ -128,8 +134,7 @@ class Attempts(ABC, Generic[C]):
 
     def succeeded(self) -> None:
         """Refill the budget, since the server has answered."""
-        if not self.rules.budget.is_full:
-            self.rules.budget.succeeded()
+        self.rules.budget.succeeded()
 
     def complete(self, error: OrbitError) -> None:
         """Make an attempt's error describe the whole call: an earlier attempt may have run."""

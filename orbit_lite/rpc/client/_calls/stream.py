@@ -112,7 +112,7 @@ class ClientStream(Generic[R]):
     @property
     def has_reply(self) -> bool:
         """Whether a reply has begun to arrive."""
-        return self.is_open and self.link._has_body
+        return self.is_open and self.link.has_body
 
     @property
     def is_answered(self) -> bool:

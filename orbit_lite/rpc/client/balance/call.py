@@ -65,15 +65,15 @@ class BalancedCall(ClientCall[Q, R]):
         return await super().__aenter__()
 
 
-class HedgedCall(BalancedCall[Q, R]):
-    """A unary call whose attempts run side by side in a task. Each attempt is a ClientCall of its own."""
+class BackgroundCall(BalancedCall[Q, R]):
+    """A unary call whose attempts run in a task, to hedge them or to put them into one span. Each is a ClientCall."""
 
-    _hedging: asyncio.Task[None] | None = None
+    _task: asyncio.Task[None] | None = None
     _reply: R | None = None
     _cancelled: OrbitError | None = None
-    _is_awaited = False  # whether the caller has got the outcome of `_hedging`
+    _is_awaited = False  # whether the caller has got the outcome of `_task`
 
-    async def _hedge(self, request: Q) -> None:
+    async def _run(self, request: Q) -> None:
         method, course = self.method, self._course
 
         async def attempt(channel: PooledChannel) -> tuple[ClientCall[Q, R], R | None]:
@@ -98,18 +98,18 @@ class HedgedCall(BalancedCall[Q, R]):
         """Do nothing: the one message ends the request."""
 
     async def send_message(self, message: Q, *, end: bool = False) -> None:
-        if self._cancelled is not None or self._hedging is not None:
+        if self._cancelled is not None or self._task is not None:
             raise self._cancelled or InternalError("second message of a unary request", method=self.method.path)
-        self._hedging = create_task(self._hedge(message), name=self.method.path)
+        self._task = create_task(self._run(message), name=self.method.path)
 
     async def recv_initial_metadata(self) -> None:
         """Wait for the end of the call, since only that decides which attempt counts."""
-        if self._hedging is not None:
-            await asyncio.wait([self._hedging])
-        if self._cancelled is not None or self._hedging is None:
+        if self._task is not None:
+            await asyncio.wait([self._task])
+        if self._cancelled is not None or self._task is None:
             raise self._cancelled or InternalError("reply awaited before the request was sent", method=self.method.path)
         self._is_awaited = True
-        self._hedging.result()
+        self._task.result()
 
     async def recv_message(self) -> R | None:
         await self.recv_initial_metadata()
@@ -122,17 +122,17 @@ class HedgedCall(BalancedCall[Q, R]):
 
     async def cancel(self) -> None:
         self._cancelled = Cancelled("the call was cancelled", method=self.method.path)
-        if self._hedging is not None:
-            self._hedging.cancel()
+        if self._task is not None:
+            self._task.cancel()
 
     async def __aenter__(self) -> ClientCall[Q, R]:
         return self
 
     async def _leave(self, error: BaseException | None) -> None:
-        if self._hedging is None or self._is_awaited:
+        if self._task is None or self._is_awaited:
             return
         if error is None and self._cancelled is None:
-            await self._hedging  # as every call waits for its status
+            await self._task  # as every call waits for its status
         else:
-            self._hedging.cancel()
-            await asyncio.gather(self._hedging, return_exceptions=True)
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)

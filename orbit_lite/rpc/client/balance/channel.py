@@ -11,7 +11,7 @@ from typing import Any, Self, TypeVar
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.client._calls.attempts import RetryRules
-from orbit_lite.rpc.client.balance.call import BalancedCall, HedgedCall, NoEndpoint
+from orbit_lite.rpc.client.balance.call import BackgroundCall, BalancedCall, NoEndpoint
 from orbit_lite.rpc.client.balance.course import Course, Plan
 from orbit_lite.rpc.client.balance.group import EndpointGroup
 from orbit_lite.rpc.client.balance.resolve import TargetLike
@@ -26,6 +26,7 @@ from orbit_lite.rpc.method import CardinalityLike, method_of
 from orbit_lite.rpc.rpc_config import RetryConfig
 from orbit_lite.rpc.tls import FixedCredentials, TlsLike
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
+from orbit_lite.telemetry.tracing import moment
 
 __all__ = ["BalancedChannel"]
 
@@ -90,8 +91,9 @@ class BalancedChannel:
         timeout = limit_of(timeout)
         method = method_of(name, cardinality, request_type, reply_type)
         course = self._course(name, timeout, deadline, is_unary=method.is_unary)
-        if method.is_unary and course.plan.rules.hedging is not None:
-            return HedgedCall(self._no_endpoint, method, as_metadata(metadata), course)
+        has_span = course.plan.is_traced and moment() is not None
+        if method.is_unary and (course.plan.rules.hedging is not None or has_span):
+            return BackgroundCall(self._no_endpoint, method, as_metadata(metadata), course)
         return BalancedCall(self._no_endpoint, method, as_metadata(metadata), course)
 
     def unary_unary(

@@ -66,18 +66,13 @@ class Course(Attempts[PooledChannel]):
 
     async def first_channel(self) -> PooledChannel:
         """Begin the first attempt of a call that makes the further ones itself. Raises if no endpoint gets ready."""
-        return await self.run(_itself)
+        return await self.run(_itself, is_whole=False)
 
     def unary(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> Coroutine[Any, Any, T]:
         """Return the result of a unary call: hedged if its rules say so, else retried."""
         hedging = self.plan.rules.hedging
-        work = self._retry(attempt) if hedging is None else self._hedge(hedging, attempt)
+        work = self.run(attempt) if hedging is None else self._hedge(hedging, attempt)
         return self._in_span(work) if self.plan.is_traced and moment() is not None else work
-
-    async def _retry(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
-        result = await self.run(attempt)
-        self.succeeded()
-        return result
 
     async def _hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
         """Begin further attempts while earlier ones run. So none of them needs a time limit."""
