@@ -8,7 +8,6 @@ import threading
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
-from functools import partial
 from threading import get_ident
 from typing import Any, NoReturn
 from urllib.parse import quote
@@ -27,7 +26,7 @@ from orbit_lite.grpcio._threads import log
 from orbit_lite.grpcio._tls import names_in
 from orbit_lite.rpc.client.handover import post
 from orbit_lite.rpc.link.stream import SLICE
-from orbit_lite.rpc.server.call import ServerCall
+from orbit_lite.rpc.server._driven import DrivenServerCall
 from orbit_lite.rpc.wire.compression import accepts
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, StatusReply
 from orbit_lite.rpc.wire.headers import RESPONSE_HEAD
@@ -48,7 +47,7 @@ class Context:
     _skips_compression = False
     _encoding = ""  # as the headers have announced it
 
-    def __init__(self, call: ServerCall[bytes, bytes], handler: Any, packed: str) -> None:
+    def __init__(self, call: DrivenServerCall, handler: Any, packed: str) -> None:
         self._call, self._handler, self._packed = call, handler, packed
         self._callbacks: list[Callable[[], object]] = []
 
@@ -125,12 +124,12 @@ class Context:
 
     def _choose_encoding(self, is_plain: bool = False) -> None:
         call = self._call
-        if self._packed and not call._head_sent:
+        if self._packed and not call.has_sent_head:
             head: Any = call.stream.head
             if accepts(dict(head.fields).get("grpc-accept-encoding"), self._packed):
                 call.opening, self._encoding = (*RESPONSE_HEAD, ("grpc-encoding", self._packed)), self._packed
         if self._encoding:
-            call._frame = partial(call._served.frame, packed="" if is_plain else self._encoding)  # type: ignore[call-arg]
+            call.compress_replies("" if is_plain else self._encoding)
 
     async def _send_head(self, metadata: Any) -> None:
         self._choose_encoding()
@@ -243,7 +242,7 @@ class ThreadContext(Context, api.ServicerContext):
     _reply: bytes | None = None
     _error: OrbitError | None = None
 
-    def __init__(self, call: ServerCall[bytes, bytes], handler: Any, packed: str, no_deadline: float | None) -> None:
+    def __init__(self, call: DrivenServerCall, handler: Any, packed: str, no_deadline: float | None) -> None:
         super().__init__(call, handler, packed)
         self._no_deadline = no_deadline
         #: Replies, and whether each stays uncompressed. None stands for one that the transport still holds.
@@ -269,7 +268,7 @@ class ThreadContext(Context, api.ServicerContext):
         return True
 
     def send_initial_metadata(self, initial_metadata: Any) -> None:
-        if self._unsent or self._call._head_sent:
+        if self._unsent or self._call.has_sent_head:
             raise ValueError("initial metadata was sent already")
         self._on_loop(self._send_head, initial_metadata)
 
@@ -348,7 +347,7 @@ class ThreadContext(Context, api.ServicerContext):
                 self._choose_encoding(is_plain)
                 if data is None:
                     await self._call.stream.drain()
-                elif len(self._unsent) == 1 or not self._call._send_if_room(data):
+                elif len(self._unsent) == 1 or not self._call.send_if_room(data):
                     await self._call.send_message(data)
                 self._unsent.popleft()  # only now, so that no reply follows one that has failed
 
@@ -366,7 +365,7 @@ class ThreadContext(Context, api.ServicerContext):
     def _send_now(self, data: bytes) -> bool:
         self._choose_encoding(self._skips_compression)
         try:
-            is_sent = self._call._send_now(data)
+            is_sent = self._call.send_now(data)
         except OrbitError:  # `send_message` raises it again, in the call's own task
             return False
         if is_sent and self._call.stream.connection.outbox.needs_loop:

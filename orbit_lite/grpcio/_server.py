@@ -30,27 +30,14 @@ from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, shared
 from orbit_lite.rpc.client.handover import PATIENCE
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
-from orbit_lite.rpc.server import serving
-from orbit_lite.rpc.server.call import ServedMethod, ServerCall
-from orbit_lite.rpc.server.routes import Route
+from orbit_lite.rpc.server._driven import DrivenServer, DrivenServerCall
 from orbit_lite.rpc.wire.errors import ResourceExhausted, StatusReply, Unimplemented, UnknownError
-from orbit_lite.rpc.wire.framing import frame_message
 
 _SHAPES = {tuple(shape): (shape, shape.name.lower()) for shape in Cardinality}
 
 
 class Details(namedtuple("Fields", "method invocation_metadata"), api.HandlerCallDetails):
     pass
-
-
-class _AnyPath(dict[str, Route]):
-    """One route for all paths: only the program's handlers know which methods there are."""
-
-    def __contains__(self, path: object) -> bool:
-        return True
-
-    def __missing__(self, path: str) -> Route:
-        return self[""]
 
 
 def _config_of(options: Options) -> ServerConfig:
@@ -93,13 +80,12 @@ class BaseServer:
         self._worker, self._stops = Worker(), Tasks()
         options = Options(given, compression)
         self._packed, self._reuse_port = options.packed, bool(options.number("so_reuseport", 1))
-        self._engine = serving.Server([], config=_config_of(options), count=False)
+        self._engine = DrivenServer(
+            self._serve, _config_of(options), max_receive=options.max_receive, max_send=options.max_send
+        )
         enabled = options.number("compression_enabled_algorithms_bitset", 7)
         self._disabled = {encoding_of(one) for one in api.Compression if not enabled >> one & 1}
         options.check_rest()
-        served = ServedMethod(method_of("", Cardinality.STREAM_STREAM, bytes, bytes), options.max_receive, packed=False)
-        served.frame = partial(frame_message, max_size=options.max_send, apart=True)
-        self._engine._routes = _AnyPath({"": Route(served.method, self._serve, served=served)})
         self.add_generic_rpc_handlers(handlers or ())
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Any) -> None:
@@ -144,9 +130,7 @@ class BaseServer:
         self._has_started = True
         while self._ports:
             bound, tls = self._ports.pop()
-            bound = take_over(bound)
-            self._engine._listeners.adopt(bound)
-            await self._engine.start(sock=bound, ssl=tls)
+            await self._engine.adopt(take_over(bound), tls)
 
     async def _begin_stop(self, grace: float | None, done: Callable[[], object]) -> None:
         """Return once new calls are refused."""
@@ -168,10 +152,10 @@ class BaseServer:
         found = (service(details) for service in self._generic)
         return self._registered.get(details.method) or next((one for one in found if one is not None), None)
 
-    async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
-        path = call._head.path
-        if call._head.encoding in self._disabled:
-            raise Unimplemented(f"compression by {call._head.encoding} is disabled")
+    async def _serve(self, call: DrivenServerCall) -> None:
+        path = call.request_head.path
+        if call.request_head.encoding in self._disabled:
+            raise Unimplemented(f"compression by {call.request_head.encoding} is disabled")
         if self._interceptors or (handler := self._registered.get(path)) is None:
             handler = await self._find(Details(path, pairs_of(call.stream.head)))
         if handler is None:
@@ -190,7 +174,7 @@ class BaseServer:
         finally:
             self._running.discard(call)
 
-    async def _answer(self, call: ServerCall[bytes, bytes], handler: Any, behavior: Any, data: bytes | None) -> None:
+    async def _answer(self, call: DrivenServerCall, handler: Any, behavior: Any, data: bytes | None) -> None:
         """Run a handler in a thread. data: its only request."""
         loop = call.stream.loop
         context = self._thread_context(call, handler, self._packed, self._no_deadline)

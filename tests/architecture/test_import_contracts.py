@@ -270,6 +270,7 @@ SHELLS = {
     "orbit_lite.rpc.link.unpacking",
     "orbit_lite.rpc.link.waiting",
     "orbit_lite.rpc.server._binding",
+    "orbit_lite.rpc.server._driven",
     "orbit_lite.rpc.server._extended",
     "orbit_lite.rpc.server.call",
     "orbit_lite.rpc.server.failures",

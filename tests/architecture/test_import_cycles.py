@@ -1,11 +1,13 @@
 """No module needs another one that needs it back, not even for its types, except for the pairs listed here.
 
-In `_actors` the pairs have limits, too: its folders are floors, and its circles of files are small.
+In `_actors` the pairs have limits, too: its folders are floors, and its circles of files are small. So are
+the circles of `rpc`.
 """
 
 from __future__ import annotations
 
 import ast
+import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from graphlib import CycleError, TopologicalSorter
@@ -102,10 +104,10 @@ def circles_in(graph: Graph) -> list[list[str]]:
     return sorted(sorted(group) for group in groups if group)
 
 
-def large_circles(graph: Graph) -> list[list[str]]:
-    """Return the circles of more than `MAX_CIRCLE` files that have a file of `ACTORS`."""
-    circles = (circle for circle in circles_in(graph) if len(circle) > MAX_CIRCLE)
-    return [circle for circle in circles if any(name.startswith(f"{ACTORS}.") for name in circle)]
+def large_circles(graph: Graph, package: str = ACTORS, most: int = MAX_CIRCLE) -> list[list[str]]:
+    """Return the circles of more than `most` files that have a file of the package."""
+    circles = (circle for circle in circles_in(graph) if len(circle) > most)
+    return [circle for circle in circles if any(name.startswith(f"{package}.") for name in circle)]
 
 
 def folders_around(module: str, files: dict[str, Path]) -> list[str]:
@@ -158,6 +160,22 @@ def test_no_folders_of_actors_import_each_other(nodes_of) -> None:
 def test_circles_of_files_in_actors_are_small(nodes_of) -> None:
     circles = [" ".join(circle) for circle in large_circles(graph_of(files_in(ROOT), nodes_of))]
     assert not circles, "\n".join([f"More than {MAX_CIRCLE} files import each other:", *circles])
+
+
+@pytest.mark.parametrize("package", ["orbit_lite.rpc", "orbit_lite.grpcio"])
+def test_no_circle_of_the_network_layer_has_more_than_three_files(nodes_of, package) -> None:
+    assert large_circles(graph_of(files_in(ROOT), nodes_of), package, most=3) == []
+
+
+def test_grpcio_uses_no_private_member_of_the_objects_of_rpc(nodes_of) -> None:
+    def private_attributes(package):
+        nodes = (node for path in (ROOT / FRONT / package).rglob("*.py") for node in nodes_of(path))
+        return [node for node in nodes if isinstance(node, ast.Attribute) and re.match("_[a-z]", node.attr)]
+
+    of_rpc = {node.attr for node in private_attributes("rpc")}
+    used = {ast.unparse(node) for node in private_attributes("grpcio") if node.attr in of_rpc}
+    owners = r"(call|_sending|_engine|stream|connection|exchange|member|course|target|_pool)\._\w+$"
+    assert {use for use in used if re.search(owners, use)} <= {"call._task"}  # that call is grpcio's own
 
 
 def plant(root: Path, sources: dict[str, str]) -> dict[str, Path]:

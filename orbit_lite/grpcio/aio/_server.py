@@ -16,7 +16,7 @@ from orbit_lite.grpcio._rpc import END, OK
 from orbit_lite.grpcio._server import BaseServer, Details
 from orbit_lite.grpcio._threads import call_back, log
 from orbit_lite.grpcio.aio import _interfaces as api
-from orbit_lite.rpc.server.call import ServerCall
+from orbit_lite.rpc.server._driven import DrivenServerCall
 from orbit_lite.rpc.wire.errors import UnknownError
 
 
@@ -59,7 +59,7 @@ class _Context(Context, api.ServicerContext[Any, Any]):
 
     async def send_initial_metadata(self, initial_metadata: Any) -> None:
         self._check()
-        if self._call._head_sent:
+        if self._call.has_sent_head:
             raise api.UsageError("initial metadata was sent already")
         await self._send_head(initial_metadata)
 
@@ -77,7 +77,7 @@ class _Context(Context, api.ServicerContext[Any, Any]):
         await self.abort(status.code, status.details, status.trailing_metadata)
 
     def set_compression(self, compression: Any) -> None:
-        if self._call._head_sent:
+        if self._call.has_sent_head:
             raise RuntimeError("the compression must be set before the first reply")
         super().set_compression(compression)
 
@@ -152,7 +152,7 @@ class _Server(BaseServer, api.Server):
             log.exception("finding the handler of %s failed", details.method)
             raise UnknownError(f"Unexpected {type(error)}: {error}") from error
 
-    def _answer(self, call: ServerCall[bytes, bytes], handler: Any, behavior: Any, data: bytes | None) -> Any:
+    def _answer(self, call: DrivenServerCall, handler: Any, behavior: Any, data: bytes | None) -> Any:
         flags = behavior.__code__.co_flags if type(getattr(behavior, "__func__", behavior)) is FunctionType else 0
         if (
             flags & inspect.CO_COROUTINE

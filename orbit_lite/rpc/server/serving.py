@@ -439,7 +439,7 @@ class Server:
                 guard(call)
             if stream.connection.backlog.is_full:  # this answer would wait, too; the client may retry a refused stream
                 await call.wait_for_room(ErrorCode.REFUSED_STREAM)
-            if type(call) is not ServerCall:
+            if self._extensions is not None and type(call) is not ServerCall:
                 await cast("ExtendedCall", call).run(route.func, self._intercepted)
             elif self._interceptors:
                 await self._intercepted(call, route.func)

@@ -1,0 +1,77 @@
+"""The interface of a server for `orbit_lite.grpcio`, which finds handlers, binds ports and queues replies itself."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+from orbit_lite.rpc.method import Cardinality, method_of
+from orbit_lite.rpc.rpc_config import ServerConfig
+from orbit_lite.rpc.server.call import ServedMethod, ServerCall
+from orbit_lite.rpc.server.routes import Route
+from orbit_lite.rpc.server.serving import Server
+from orbit_lite.rpc.tls import TlsLike
+from orbit_lite.rpc.wire.framing import frame_message
+from orbit_lite.rpc.wire.headers import RequestHead
+
+
+class DrivenServerCall(ServerCall[bytes, bytes]):
+    """A call of any path. Its handler sets `method` once it knows the shape."""
+
+    __slots__ = ()
+
+    @property
+    def request_head(self) -> RequestHead:
+        """What the request's headers say."""
+        return self._head
+
+    @property
+    def has_sent_head(self) -> bool:
+        """Whether the response's headers were sent."""
+        return self._head_sent
+
+    def compress_replies(self, encoding: str) -> None:
+        """Set the encoding of the next replies; "" = none. The response's headers must name it."""
+        self._frame = partial(self._served.frame, packed=encoding)  # type: ignore[call-arg]
+
+    def send_now(self, message: bytes) -> bool:
+        """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
+        return self._send_now(message)
+
+    def send_if_room(self, message: bytes) -> bool:
+        """Like `send_now`, but the reply leaves together with the next one, which must be ready."""
+        return self._send_if_room(message)
+
+
+class _AnyPath(dict[str, Route]):
+    """One route for all paths."""
+
+    def __contains__(self, path: object) -> bool:
+        return True
+
+    def __missing__(self, path: str) -> Route:
+        return self[""]
+
+
+class DrivenServer(Server):
+    """Gives every call to one handler. max_receive, max_send: most bytes of a message."""
+
+    def __init__(
+        self,
+        handler: Callable[[DrivenServerCall], Awaitable[None]],
+        config: ServerConfig,
+        *,
+        max_receive: int,
+        max_send: int,
+    ) -> None:
+        super().__init__([], config=config, count=False)
+        served = ServedMethod(method_of("", Cardinality.STREAM_STREAM, bytes, bytes), max_receive, packed=False)
+        served.frame = partial(frame_message, max_size=max_send, apart=True)
+        self._routes = _AnyPath({"": Route(served.method, handler, served=served)})
+        self._make_call = DrivenServerCall
+
+    async def adopt(self, bound: socket.socket, tls: TlsLike | None) -> None:
+        """Listen on a socket, and clean up after it as if this server had bound it."""
+        self._listeners.adopt(bound)
+        await self.start(sock=bound, ssl=tls)
