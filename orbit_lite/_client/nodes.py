@@ -29,12 +29,24 @@ from orbit_lite.errors import (
     NetworkError,
     OrbitError,
     OverloadedError,
+    Status,
     TimeoutError,
     quote,
 )
 from orbit_lite.model import AddressableReference, Attempt
+from orbit_lite.model._formats import MARK_TAG
 from orbit_lite.model._retries import Caller, Retries
-from orbit_lite.rpc import ConnectionPool, DeadlineExceeded, Endpoint, PooledChannel, current_deadline
+from orbit_lite.rpc import (
+    ConnectionPool,
+    DeadlineExceeded,
+    Endpoint,
+    Metadata,
+    PooledChannel,
+    Unimplemented,
+    current_deadline,
+)
+from orbit_lite.rpc.wire.metadata import NOTHING
+from orbit_lite.services.actors._marks import TO_METADATA
 from orbit_lite.services.actors._probes import ShardDescription, describe
 from orbit_lite.services.actors.peer import INVOKE
 
@@ -83,6 +95,8 @@ class Nodes:
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks = Tasks()
         self._lookout = _Lookout(self)
+        self._marked: dict[str, Way[ShardedPeer]] = {}  # by URL: learned nodes, until their last calls have ended
+        pool._metadata_for = self._metadata_for
         self.only: Way[ShardedPeer] | None = None
         #: The service config, and its rules for calls of actors; None = there is none.
         self.config: ServiceConfig | None = None
@@ -154,6 +168,7 @@ class Nodes:
 
     def _peer(self, channel: PooledChannel) -> ShardedPeer:
         peer = self._make_peer(channel)
+        peer.on_described = self.pool._renew_metadata
         peer.on_new_ports = lambda old: self._tasks.spawn(self._drop(old), f"drop the old ports of {peer.url}")
         if self.rules is not None:
             peer.limit(self.rules.max_request_bytes, self.rules.max_reply_bytes)
@@ -161,6 +176,8 @@ class Nodes:
 
     def _add(self, member: Member) -> Way[ShardedPeer]:
         way = self._ways[member] = Way(member.channel.endpoint, self._peer(member.channel))
+        if self._marked.pop(way.peer.url, None) is not None:  # an entrance may be any node
+            self.pool._renew_metadata()
         self._lookout.watch(way)
         return way
 
@@ -185,6 +202,8 @@ class Nodes:
         try:
             await self._drop(peer.urls)
         finally:
+            self._marked = {url: way for url, way in self._marked.items() if way.peer is not peer}
+            self.pool._renew_metadata()
             await peer.close()
 
     async def _drop(self, urls: set[str]) -> None:
@@ -203,16 +222,34 @@ class Nodes:
             self.homes.note_host(key, node_id)
         else:
             home = self.homes.learn(url, endpoint, self._peer(self.pool.channel(endpoint.url, retry=False)))
-            self._tasks.spawn(self._meet(home, node_id), f"meet {endpoint}")
+            self._tasks.spawn(self._meet(home, node_id, way), f"meet {endpoint}")
 
-    async def _meet(self, home: Way[ShardedPeer], node_id: str) -> None:
+    def _metadata_for(self, endpoint: Endpoint, _: bool) -> Metadata:
+        shards = (way for way in self._marked.values() if endpoint.url in way.peer.urls)
+        way = self._marked.get(endpoint.url) or next(shards, None)
+        return Metadata({TO_METADATA: way.mark}) if way is not None and way.mark else NOTHING
+
+    async def _learn_mark(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
+        """Ask the entrance that has named a home for the home's mark. Return whether it has answered."""
+        try:
+            with suppress(Unimplemented):  # an early release
+                answer = await describe(self.pool, entrance.peer.url, self._patience, node_id)
+                home.mark = answer.tags.get(MARK_TAG, "")
+        except OrbitError:
+            return False
+        if self._entrance(home.endpoint) is None:
+            self._marked[home.peer.url] = home
+            self.pool._renew_metadata()
+        return True
+
+    async def _meet(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> None:
         """Send calls directly to an actor's home once it has confirmed its identity.
 
         From the client's network, that address may lead to another node, or to none. After some attempts the client
         forgets the address until it is named again. Meanwhile calls go through the entrances.
         """
         for attempt in range(_MEETINGS):
-            if await self._is_there(home.endpoint, node_id):
+            if await self._learn_mark(home, node_id, entrance) and await self._is_there(home.endpoint, node_id):
                 home.away_until = 0.0
                 self._lookout.watch(home)
                 return
@@ -382,6 +419,8 @@ class Failover:
             if isinstance(error, ConnectError | ConnectionLost):  # else each of its actors costs a wait for a dial
                 nodes.homes.forget(way)
                 nodes.unlearn(way)
+        if error.orb_code == ClusterError.orb_code and error.code is Status.UNAVAILABLE:
+            nodes.unlearn(way)  # another node may have its address
         if not isinstance(error, OverloadedError | DeadlockError | CommitRefused):  # those are about the actor
             nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
 

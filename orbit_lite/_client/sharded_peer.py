@@ -33,6 +33,8 @@ class ShardedPeer(ActorPeer):
         self.url = channel.endpoint.url
         #: Called with `urls` before the node's shards get other ports.
         self.on_new_ports: Callable[[set[str]], object] = lambda _: None
+        #: Called after that.
+        self.on_described: Callable[[], object] = lambda: None
         self.limits: tuple[int | None, int | None] = None, None
         self._pool = pool
         self._probes = probes
@@ -78,6 +80,7 @@ class ShardedPeer(ActorPeer):
                 if self._shards:
                     self.on_new_ports(self.urls)
                 self._described, self._shards = described, [_Shard(port, self, self._pool) for port in ports]
+                self.on_described()
         except OrbitError as error:
             _log.info("%s did not name its shards: %s", self.url, error, extra={"code": error.orb_code})
 

@@ -29,6 +29,8 @@ RECEIPTS_TAG = "orbit-lite.receipts"
 #: traces, which it would never delete. 4: delayed runs, which release 0.4.0 could start early.
 STEPS_VERSION = 4
 STEPS_TAG = "orbit-lite.steps"
+#: The tag with the mark of a member's process; see `services.actors._marks`.
+MARK_TAG = "orbit-lite.mark"
 
 
 def allowed_version(name: str, newest: int, release: str | None) -> int:

@@ -17,7 +17,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
-from orbit_lite.model._formats import RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
+from orbit_lite.model._formats import MARK_TAG, RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool
@@ -28,6 +28,8 @@ __all__ = ["ROWS_TAG", "STATUS", "LocalNode", "NodeState", "Peers"]
 ROWS_TAG = "orbit-lite.schema"
 #: Says that a node keeps apart the transaction ids of callers with different rights.
 IDS_TAG = "orbit-lite.ids"
+#: Says "yes" or "no": whether a member with a `state` can save actors now.
+SAVES_TAG = "orbit-lite.saves"
 
 _log = logging.getLogger("orbit_lite.node")
 
@@ -83,8 +85,11 @@ class LocalNode:
         self._port = 0
         self._shard_ports: Sequence[int] = ()
         self._is_embedded = True
-        #: Whether the node has tried in vain to open the database of its records, and has not succeeded since.
+        #: Whether the node takes no durable actors, because it cannot use the database of their records.
         self._lacks_records = False
+        self._can_save = True
+        #: Empty without a `directory`.
+        self._mark = ""
         #: Whether to keep a drain from the peers, because they would start this node's actors while those still run.
         self._claims_its_actors = False
         self._refusal: OrbitError | None = None
@@ -104,6 +109,10 @@ class LocalNode:
             tags[STEPS_TAG] = str(steps)
         if self._url.startswith("https:") and allowed_version("ids", 2, self.config.compatible_with) > 1:
             tags[IDS_TAG] = "2"
+        if self.config.state is not None:
+            tags[SAVES_TAG] = "yes" if self._can_save else "no"
+        if self._mark:
+            tags[MARK_TAG] = self._mark
         tags |= schedule_tags(self.registry._workflows.schedules)
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])

@@ -191,7 +191,7 @@ class GrpcHosting(Hosting):
         ]
         if count > 1 and shard == node_of(shard):
             relayed = [Relaying(service, shard, routes, pool) for service in relayed]
-        shards = ShardsService(shard, self.ports, routes.is_gone, is_cut_off)
+        shards = ShardsService(shard, self.ports, routes.is_gone, is_cut_off, routes.marks.for_clients)
         #: The parts that must start before the server.
         self.foundation = [
             Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
@@ -248,7 +248,7 @@ class GrpcHosting(Hosting):
         return self._server
 
     def _refuse_strangers(self, call: ServerCall[Any, Any]) -> None:
-        """Refuse callers that may not call this method, and nodes that name another cluster.
+        """Refuse callers that may not call this method, nodes of other clusters, and calls for other nodes.
 
         Other clusters may take part in transactions. Clients and Orbit-RS nodes name none, and are served.
         """
@@ -260,6 +260,7 @@ class GrpcHosting(Hosting):
             if call.method.path.startswith(_OF_ACTORS):
                 refusal += ": reach another cluster's actors with an OrbitClient, or with `enlist`"
             raise ClusterError(refusal, metadata={EXECUTED_METADATA: "no"})
+        self.routes.marks.check(call)
 
     async def drain_calls(self, limit: float) -> DrainResult:
         """Refuse new calls and transactions, and let those on Orbit-RS's streams finish within `limit` seconds."""

@@ -28,7 +28,7 @@ from releases import EARLIER, RELEASES
 
 LAST = RELEASES[-1]
 #: Tags of members that the last release lacks. It keeps any tag, and ignores these.
-NEW_TAGS = ()
+NEW_TAGS = ("orbit-lite.mark", "orbit-lite.saves")
 ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored format' in docs/contributing/releasing.md"
 
 # ---------------------------------------------------------------- what is written
@@ -108,6 +108,7 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
 def test_the_postgresql_schema_is_that_of_the_last_release(postgres, tmp_path):
     def definitions(folder):
         dump = (folder / "postgres.sql").read_text(encoding="utf-8")
+        dump = re.sub(r"\nWITH \(fillfactor='\d+'\)", "", dump)  # only the server sees it
         version = re.findall(r"\.store VALUES \(1, (\d+)", dump)
         return version, [line for line in dump.splitlines() if not line.startswith(("INSERT", "SELECT"))]
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from dataclasses import replace
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._admin.doctor.checks import Patient
@@ -11,6 +12,7 @@ from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
 from orbit_lite._admin.status.service import AdminClient
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeStatus
+from orbit_lite.model._formats import MARK_TAG
 from orbit_lite.rpc import Channel, Unimplemented
 from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
@@ -32,12 +34,23 @@ async def visit_all(node: Remote) -> list[Patient]:
         patients = await asyncio.gather(*visits)
     if patients[0].raft is not None:
         return patients
-    # Without Raft, a node that has stopped properly has left its cluster: nothing depends on its return.
-    return [
-        patient
-        for patient, view in zip(patients, views, strict=True)
-        if view.is_self or view.node.status is not NodeStatus.STOPPED
-    ]
+    # Without Raft, nothing depends on the return of a node that has stopped properly, or that a directory has dropped.
+    has_directory = MARK_TAG in views[0].node.capabilities.tags
+    staying = []
+    for patient, view in zip(patients, views, strict=True):
+        is_dropped = has_directory and not view.reachable and patient.examination is None
+        if view.is_self or not (is_dropped or view.node.status is NodeStatus.STOPPED):
+            staying.append(patient)
+    names = {patient.name for patient in staying}
+    return [_with_contacts_among(patient, names) for patient in staying]
+
+
+def _with_contacts_among(patient: Patient, names: set[str]) -> Patient:
+    """Leave out a member's calls to nodes that have left. Their replacements may have their addresses."""
+    if patient.examination is None:
+        return patient
+    contacts = tuple(contact for contact in patient.contacts if contact.node_id in names)
+    return replace(patient, examination=replace(patient.examination, contacts=contacts))
 
 
 async def _call(name: str, address: str, connection: AbstractAsyncContextManager[Channel], timeout: float) -> Patient:

@@ -55,9 +55,10 @@ _UPGRADE: Final = ";\n".join(("SELECT 1 WHERE set_config('lock_timeout', '1500',
 _UPGRADE_PAUSE: Final = 5.0
 #: Seconds that a snapshot waits for the one before it, and for each answer.
 _SNAPSHOT_PATIENCE: Final = 60.0
-#: Writes a row that means nothing, and expires.
+#: Writes a row that means nothing, and expires. Like a commit, it waits while the records are locked.
 _CONFIRM: Final = f"""
 INSERT INTO $schema.journals SELECT :id::BYTEA, 0, {NOW_MS} / {SPAN_MS}, NULL
+WHERE NOT EXISTS (SELECT 1 FROM $schema.records WHERE id = '' FOR UPDATE)
 ON CONFLICT (id) DO UPDATE SET span = excluded.span
 """
 

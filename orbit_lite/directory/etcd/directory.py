@@ -25,6 +25,7 @@ from orbit_lite.directory.questions import Questions
 from orbit_lite.directory.replicated.directory import PlacementUnavailable
 from orbit_lite.errors import AddressableNotFound, NodeNotFound, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus, NodeView
+from orbit_lite.model._formats import MARK_TAG
 from orbit_lite.telemetry import Sample
 
 __all__ = ["EtcdDirectory"]
@@ -83,6 +84,7 @@ class EtcdDirectory:
         self._waits: dict[str, str] = {}  # by type
         self._listed: list[NodeView] | None = None
         self._lookups = 0
+        self._was_settled = False
         self._stuck = StuckReports()
         self._placing = Questions(self._place)
         self._reading: Questions[str, int] = Questions(lambda _: store.newest(self._view.revision))
@@ -128,6 +130,7 @@ class EtcdDirectory:
 
     def _changed(self) -> None:
         self._listed = None
+        self._was_settled |= self._view.blind_until is None
         self.partitions.follow()
 
     def samples(self) -> Iterator[Sample]:
@@ -269,6 +272,8 @@ class EtcdDirectory:
 
     async def _look_up(self, reference: AddressableReference) -> NodeId | str:
         """Ask the owner of the actor's partition once. Return the actor's home, or why it has none yet."""
+        if doubt := self._doubt:
+            return doubt
         if self.permit() is None:
             # A node that may not be a member yet, since it copies the state, can still forward calls to the members.
             guessed = self._guess(reference) if self._host.waits else None
@@ -300,6 +305,20 @@ class EtcdDirectory:
             self._unchecked.pop(reference, None)
             self._remember(reference, view.live.get(answer.life))
         return self.known_home(reference) or answer.waits or "the members are changing"
+
+    @property
+    def _doubt(self) -> str:
+        """Why this node sends no calls to the members yet; empty: it does.
+
+        The keys may be a copy, whose members run another cluster. Those refuse this node's mark, but earlier releases
+        know no marks. The keys of a copy expire within a lease, and a member that vouches proves that they are none.
+        """
+        if self._was_settled or self._view.blind_until is None or MARK_TAG not in self._host.info.capabilities.tags:
+            return ""
+        for member in self._view.live.values():
+            if MARK_TAG not in member.info.capabilities.tags:
+                return f"{member.info.id} runs an earlier release, and has not shown yet that it uses this directory"
+        return ""
 
     def _guess(self, reference: AddressableReference) -> NodeId | None:
         """Return the other node that an owner would choose. Most actors live there, so they outlast their owner."""
@@ -340,7 +359,7 @@ class EtcdDirectory:
         gets_share = len(self._view.live) <= PARTITIONS and self._host.info.capabilities.addressable_types
         if self._view.needs_terms or (gets_share and not self.partitions.tables):
             return "it has not got its partitions yet"
-        return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), "")
+        return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), self._doubt)
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
         """See `Homes`. If the owner does not answer, it sends the actor's calls here until a sweep reaches it."""

@@ -25,6 +25,7 @@ from orbit_lite.model._formats import allowed_version, past_release
 from orbit_lite.model._limits import LARGEST_ENTRY
 from orbit_lite.node._local import ROWS_TAG, LocalNode, NodeState
 from orbit_lite.node.cluster._directory_server import place_of
+from orbit_lite.node.cluster._saving import SavingWatch
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership, Storage
 from orbit_lite.node.parts import Part
@@ -175,6 +176,7 @@ class PostgresStorage(Storage):
     async def _open(self) -> None:
         raft = self._raft
         if self._lease is not None:
+            await self._database.confirm()  # once it has joined, the node gets actors
             await self._lease.join()
         if raft is None:
             await open_store(self._database)
@@ -200,11 +202,15 @@ class PostgresStorage(Storage):
         self._tell_cluster(lacks_records=False)
         self._tasks.spawn(self._follow_failovers(), "follow failovers")
         self._tasks.spawn(self._follow_strangers(), "follow strangers")
+        if self._membership.agrees_on_homes:
+            saving = SavingWatch(self._node, self._membership, self._store, self._tell_cluster)
+            self._tasks.spawn(saving.run(), "watch whether the node can save")
+            self._tasks.spawn(saving.second_others(), "try writes for other members")
         await self._upkeep.run()
 
-    def _tell_cluster(self, *, lacks_records: bool) -> None:
-        """Let the members of the Raft group know whether durable actors may live on this node."""
-        if self._raft is not None and lacks_records != self._node._lacks_records:
+    def _tell_cluster(self, lacks_records: bool) -> None:
+        """Let the members know whether durable actors may live on this node."""
+        if self._membership.agrees_on_homes and lacks_records != self._node._lacks_records:
             self._node._lacks_records = lacks_records
             self._membership.tell()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import secrets
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -22,6 +23,7 @@ from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._directory_server import connect, place_of
+from orbit_lite.node.cluster._reachability import Reachability
 from orbit_lite.node.cluster.consensus import ReplicatedState
 from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.cluster.replicated import DIRECTORY_TAG, directories_of
@@ -51,6 +53,7 @@ class EtcdMembership(Membership):
         config = node.config
         lease = failover_of(config)
         self._node = node
+        node._mark = secrets.token_hex(12)
         self._identity = identity
         self._place = place_of(url)
         self._server = connect(url, config)
@@ -66,6 +69,7 @@ class EtcdMembership(Membership):
             lease_duration=lease,
             placement=Placement(config.placement),
         )
+        self._reachability = Reachability(node, directory)
         self.set_seeds(config.seed_nodes)
         self.foundation = (
             Part("etcd", close=self._server.close),
@@ -95,6 +99,7 @@ class EtcdMembership(Membership):
         waits = (directory.stalled or cold_start) if has_lease else session.problem
         self._was_ready |= has_lease and not waits
         problem = waits and f"the directory at {self._place} does not serve this node: {waits}"
+        problem = self._reachability.problem or problem
         return replace(facts, superseded=str(session.failure or ""), has_lease=has_lease, directory=problem)
 
     @property
@@ -134,6 +139,7 @@ class EtcdMembership(Membership):
                 raise ConfigurationError(f"{actor_type.name} has a durable `state`, but {NO_STORAGE}")
         self.directory.start()
         self.directory.spawn(stand_by(self.directory.session, self._connect_again), "stand by")
+        self.directory.spawn(self._reachability.watch(), "check the advertised address")
         if self._claim is not None:
             self.directory.spawn(self._claim.take(), "replace the directory of Raft")
 
@@ -163,7 +169,9 @@ class EtcdMembership(Membership):
     def waits(self) -> str:
         if self._claim is not None and self._claim.waits:
             return self._claim.waits
-        return "it has not reached the state of its actors yet" if self._identity() == "" else ""
+        if self._identity() == "":
+            return "it has not reached the state of its actors yet"
+        return "it cannot save the state of its actors" if self._node._lacks_records else ""
 
     async def active(self, addressable_type: str) -> Sequence[AddressableReference]:
         return await self._node.actors.references(addressable_type)

@@ -39,6 +39,8 @@ class Proxy:
     def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
         #: Returns whether no other node can take over the actors before this shard has heard of it.
         self.is_alone: Callable[[], bool] = lambda: False
+        #: Tells the shards the present members.
+        self.tell_members: Callable[[], None] = lambda: None
         #: The node's, if it has one.
         self.database: Database | None = None
         self._node_id, self._index = split_shard(shard)
@@ -61,13 +63,20 @@ class Proxy:
         """Begin to serve a shard that has just started."""
         directory, records = self._directory, self._records
         link.serve(self.locate, self.release, self.give_back, self.check_awaited)
-        link.serve(directory.refresh, directory.resolve_node)
+        link.serve(directory.refresh, self.resolve_node)
         link.serve(records.commit, self.ask_records, self.check_life, self.watch, self.watch_only)
         if self.database is not None:
             link.serve(self.database.runs_of_strangers)
         link.before_flush = self._tell_state
         self._link, self._told = link, {}
         self.tick()
+
+    async def resolve_node(self, node_id: NodeId) -> str:
+        """Return the address of a node that the shard does not know. It must know a member's mark before it calls."""
+        url = await self._directory.resolve_node(node_id)
+        if any(view.node.id == node_id for view in self._directory.members()):
+            self.tell_members()
+        return url
 
     def detach(self) -> None:
         """Give up the homes of a shard that has certainly ended; `release_lost` must follow."""

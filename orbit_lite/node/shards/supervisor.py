@@ -104,6 +104,7 @@ class Supervisor:
         cast(NodeActors, hosting.actors).others = self
         self._batcher = hosting.actors._workflows.engine.batcher
         self._database = hosting.actors._shared.database
+        self._marks = hosting.routes.marks
         hosting.routes.sockets = self._sockets
         hosting.routes.on_members = self._tell_members
         hosting.peers.on_forget = lambda node_id: self._tell("forget", node_id)
@@ -146,6 +147,7 @@ class Supervisor:
         tcp = self._owned.enter_context(listen(config.bind, port, option="--shard-port"))
         self._ports.append(tcp.getsockname()[1])
         proxy = Proxy(self._ids[index], len(self._ids), self._directory, self._records, silence=lease * _SILENCE)
+        proxy.tell_members = lambda: self._tell_members([view.node for view in self._directory.members()])
         proxy.is_alone = self._is_alone
         proxy.database = self._database
         return Slot(index, (unix, tcp), proxy, carry=self._carry, set_up=self._set_up, patience=lease)
@@ -226,7 +228,15 @@ class Supervisor:
             self._has_promised = False
 
     def _tell_members(self, nodes: Sequence[NodeInfo]) -> None:
-        before, self._members = self._members, {node.id: dataclasses.replace(node, lease=None) for node in nodes}
+        running = {view.node.id for view in self._directory.members() if view.reachable}
+        taken = {node.url for node in nodes if node.id in running}
+        before = self._members
+        # A shard takes all members for running, so it must not learn of one whose address has passed to another.
+        self._members = {
+            node.id: dataclasses.replace(node, lease=None)
+            for node in nodes
+            if node.id in running or node.url not in taken
+        }
         changed = {node_id: node for node_id, node in self._members.items() if before.get(node_id) != node}
         self._tell("set_members", changed, before.keys() - self._members.keys())
 

@@ -33,7 +33,7 @@ from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
-from orbit_lite.rpc.wire.metadata import MetadataLike
+from orbit_lite.rpc.wire.metadata import NOTHING, Metadata, MetadataLike
 from orbit_lite.telemetry.metrics import Sample
 
 if TYPE_CHECKING:
@@ -97,6 +97,8 @@ class ConnectionPool:
         #: Called with the URL of an endpoint when a call waits for a connection, or has heard nothing for a second.
         self._on_quiet: Callable[[str], None] = lambda _: None
         self._load = budget_of(self.config)
+        #: Returns metadata for all calls to an endpoint, and is told whether the endpoint is new to the pool.
+        self._metadata_for: Callable[[Endpoint, bool], Metadata] = lambda _, __: NOTHING
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
         self.tracing = tracing
@@ -152,7 +154,15 @@ class ConnectionPool:
             streams.credentials, streams.is_closed = self.credentials, self.is_closed
             streams._load = self._load
             streams._on_quiet = self._on_quiet
+            streams._metadata_for = self._metadata_for
         return self._streams
+
+    def _renew_metadata(self) -> None:
+        """Ask `_metadata_for` again about all endpoints."""
+        for known in self._endpoints.values():
+            known.target._set_metadata(self._metadata_for(known.endpoint, False))
+        if self._streams is not None:
+            self._streams._renew_metadata()
 
     async def get_connection(self, endpoint: str) -> PooledChannel:
         """Return `channel(endpoint)` once a connection is open.
@@ -221,6 +231,7 @@ class ConnectionPool:
                 tracing=self.tracing,
             )
             known.dialer.load = self._load
+            known.target._set_metadata(self._metadata_for(endpoint, True))
             known.dialer.on_quiet = lambda: self._on_quiet(endpoint.url)
         return known
 

@@ -81,6 +81,7 @@ class Target:
         heads = RequestHeads(scheme, endpoint.authority, USER_AGENT, packed=self.packed, metadata=shown)
         #: Returns the headers of a request. An attribute for speed, since every call uses it.
         self.request_headers = heads.request
+        self._set_metadata = heads._set_extra
         # The key is the path alone, whose hash is cached: hashing all three would cost more than this cache saves.
         self._methods: dict[str, UnaryMethod[Any]] = {}
         self._timers: Timers | None = None

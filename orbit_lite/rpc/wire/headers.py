@@ -277,7 +277,7 @@ def _request_head(path: str, scheme: str, authority: str, timeout: str | None, u
 class RequestHeads:
     """Request headers of one channel. Calls of the same method with the same timeout share them, and their encoding."""
 
-    __slots__ = ("_authority", "_fixed", "_known", "_last", "_recent", "_scheme", "_user_agent", "packed")
+    __slots__ = ("_authority", "_extra", "_fixed", "_known", "_last", "_recent", "_scheme", "_user_agent", "packed")
 
     def __init__(
         self, scheme: str, authority: str, user_agent: str, *, packed: bool | str = False, metadata: Metadata = NOTHING
@@ -287,6 +287,7 @@ class RequestHeads:
         self._fixed = metadata.encode()
         if packed:
             self._fixed = ("grpc-encoding", GZIP if packed is True else packed), *self._fixed
+        self._extra: Headers = ()
         self._scheme = scheme
         self._authority = authority
         self._user_agent = user_agent
@@ -311,12 +312,19 @@ class RequestHeads:
             self._last = head, metadata, whole
         return whole
 
+    def _set_extra(self, metadata: Metadata) -> None:
+        """Send this metadata with every request from now on, in place of what was set before."""
+        if (extra := metadata.encode()) != self._extra:
+            self._extra = extra
+            self._known.clear()
+            self._recent.clear()
+
     def _head(self, path: str, text: str | None) -> Headers:
         head = self._known.get((path, text))
         if head is None:
             head = _request_head(path, self._scheme, self._authority, text, self._user_agent)
-            if self._fixed:
-                head += self._fixed
+            if self._fixed or self._extra:
+                head += self._fixed + self._extra
             if len(self._known) >= _HEADS:
                 self._known.clear()
                 self._recent.clear()

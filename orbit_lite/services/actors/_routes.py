@@ -10,12 +10,14 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from orbit_lite.errors import NodeNotFound, OrbitError, ParseError
 from orbit_lite.model import AddressableReference, Homes, NodeId, NodeInfo, NodeResolver, NodeView
 from orbit_lite.model.shards import read_ports, shard_id, shard_of, split_shard
 from orbit_lite.rpc import ConnectionPool
+from orbit_lite.services.actors._marks import Marks
 from orbit_lite.services.actors._probes import Probes, ShardPort
 
 __all__ = ["Located", "Routes"]
@@ -24,6 +26,8 @@ _log = logging.getLogger("orbit_lite.shards")
 
 #: Seconds until the pool forgets an old port. Calls that still wait for it would fail without a retry.
 _LINGER = 60.0
+#: Least seconds between two readings of the members for the sake of unknown callers.
+_REFRESH_PAUSE = 0.25
 
 
 class Located(NodeResolver, Homes, Protocol):
@@ -69,18 +73,33 @@ class Routes:
         self._pool = pool
         self._probes = Probes(pool)
         self._sharded: dict[NodeId, _Sharded] = {}
+        self._has_stranger = asyncio.Event()
+        self.marks = Marks(self._node_id, directory.members)
+        self.marks.on_stranger = self._has_stranger.set
+        pool._metadata_for = self.marks.metadata_for
 
     def start(self) -> None:
         """Start following the members' tags."""
         self._probes.spawn(self._follow(), "follow the shards of members")
+        self._probes.spawn(self._look_for_strangers(), "look for new members")
 
     async def close(self) -> None:
         """Stop following and probing."""
         await self._probes.close()
         self._sharded = {}
 
+    async def _look_for_strangers(self) -> None:
+        """Read the members when an unknown node has called, so that the retry of a new member succeeds."""
+        while await self._has_stranger.wait():
+            self._has_stranger.clear()
+            with suppress(OrbitError):  # the directory reports its own problems
+                await self._directory.refresh()
+            await asyncio.sleep(_REFRESH_PAUSE)
+
     async def _follow(self) -> None:
         while True:
+            self.marks.update()
+            self._pool._renew_metadata()
             nodes = [view.node for view in self._directory.members()]
             self.others = [node.url for node in nodes if node.url and node.id != self._node_id]
             before = self._sharded

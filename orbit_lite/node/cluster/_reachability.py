@@ -1,0 +1,84 @@
+"""Finds out whether the other members reach a node at the address that it advertises.
+
+A node registers in etcd or PostgreSQL without any member calling it. Nor can it call itself to see: its address may
+lead to it only from its own container. So it asks a member to call back, as `doctor` does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final, NoReturn
+
+from orbit_lite._admin.status.diagnosis import DiagnosisClient
+from orbit_lite.directory.etcd.directory import EtcdDirectory
+from orbit_lite.errors import OrbitError, quote
+from orbit_lite.model import NodeInfo
+from orbit_lite.node._local import LocalNode
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: Seconds before a round of questions, and the same once the node has reported its problem.
+_PAUSE: Final = 1.0
+_LONG_PAUSE: Final = 5.0
+#: Seconds for a member's answer.
+_PATIENCE: Final = 10.0
+#: Members that a round asks at most. The fault may be the first one's.
+_WITNESSES: Final = 2
+
+
+class Reachability:
+    """Checks the node's address once in each lease: it may have lost the last one for being unreachable."""
+
+    def __init__(self, node: LocalNode, directory: EtcdDirectory) -> None:
+        #: Why the others cannot call this node; empty: they can, or nobody has tried.
+        self.problem = ""
+        self._node = node
+        self._directory = directory
+
+    async def watch(self) -> NoReturn:
+        """Work until cancelled."""
+        session = self._directory.session
+        checked_life = 0
+        suspicion = ""
+        while True:
+            while session.holdings.life in (0, checked_life) or not (self.problem or self._witnesses()):
+                await session.next_change()
+            await asyncio.sleep(_LONG_PAUSE if self.problem else _PAUSE)
+            life = session.holdings.life
+            failure = await self._ask_round()
+            if failure == "":
+                checked_life = life
+            if not failure:
+                self.problem = ""
+            elif suspicion and not self.problem:  # a single failure may come from a busy moment
+                self.problem = (
+                    f"other members cannot reach this node at {self._node.info.url}: correct --advertise, --bind or "
+                    f"the firewall ({failure})"
+                )
+                _log.error("%s", self.problem)
+            suspicion = failure or ""
+
+    def _witnesses(self) -> list[NodeInfo]:
+        """Return the members just before this node. In a large cluster, a member calls only those after itself."""
+        others = [view.node for view in self._directory.members() if view.is_active and not view.is_self]
+        others.sort(key=lambda node: node.id < self._node.node_id)
+        return others[-_WITNESSES:]
+
+    async def _ask_round(self) -> str | None:
+        """Return why no witness reaches this node; empty: one does; None: none has said."""
+        name = str(self._node.node_id)
+        failure = None
+        for witness in self._witnesses():
+            try:
+                client = DiagnosisClient(self._node.pool.channel(witness.url, retry=False))
+                found = await client.examine(timeout=_PATIENCE)
+            except OrbitError as error:
+                _log.debug("= %s does not say whether it reaches this node: %s", witness.id, error)
+                continue
+            for contact in found.contacts:
+                if contact.node_id == name:
+                    if contact.answers == name:
+                        return ""
+                    failure = quote(f"{witness.id}: {contact.error or f'{contact.answers} answers there'}", 500)
+        return failure

@@ -1,0 +1,81 @@
+"""Lets a node give up its actors while it cannot save them, and another member can.
+
+If the database is down for all, moving actors helps nobody, and would cancel their running steps. So each member says
+in a tag whether it can save. A member that sees another's "no" tries a write, since an idle one would not know.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, NoReturn
+
+from orbit_lite._store.postgres.store import PostgresStore
+from orbit_lite.errors import OrbitError
+from orbit_lite.node._local import SAVES_TAG, LocalNode
+from orbit_lite.node.cluster.ports import Membership
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: Seconds between two looks. The waits below count looks, so a blocked event loop does not use them up.
+_LOOK: Final = 0.5
+#: Looks without an answer of the database after which the node says "no".
+_SILENT_LOOKS: Final = 3
+#: Looks in which the others would have said "no", too.
+_LONELY_LOOKS: Final = 10
+
+
+class SavingWatch:
+    """withhold: tells the cluster whether to keep actors away from this node."""
+
+    def __init__(
+        self, node: LocalNode, membership: Membership, store: PostgresStore, withhold: Callable[[bool], None]
+    ) -> None:
+        self._node = node
+        self._membership = membership
+        self._store = store
+        self._withhold = withhold
+
+    async def run(self) -> NoReturn:
+        """Watch this node until cancelled."""
+        silent = 0
+        lonely = 0
+        while True:
+            await asyncio.sleep(_LOOK)
+            silent = silent + 1 if time.monotonic() <= self._store.last_outage else 0
+            can_save = silent < _SILENT_LOOKS
+            lonely = lonely + 1 if not can_save and self._has_substitute() else 0
+            if can_save != self._node._can_save:
+                self._node._can_save = can_save
+                self._membership.tell()
+            if can_save:
+                self._withhold(False)
+            elif lonely >= _LONELY_LOOKS and self._store.problem and not self._node._lacks_records:
+                _log.error("this node leaves its actors to members that can save them: %s", self._store.problem)
+                self._withhold(True)
+
+    async def second_others(self) -> NoReturn:
+        """Keep trying a write while any member cannot save, until cancelled."""
+        directory = self._membership.directory
+        while True:
+            tags = [view.node.capabilities.tags for view in directory.members() if view.reachable]
+            if any(tag.get(SAVES_TAG) == "no" for tag in tags):
+                with suppress(OrbitError):  # `run` sees it
+                    await self._store.database.confirm()
+                await asyncio.sleep(2 * _LOOK)
+            else:
+                await directory.next_change()
+
+    def _has_substitute(self) -> bool:
+        """Return whether another member can save actors of a type that this node hosts."""
+        directory = self._membership.directory
+        if directory.permit() is None:  # its list of members may be old
+            return False
+        registry = self._node.registry
+        definitions = filter(None, map(registry.get, registry.types))
+        durable = {definition.name for definition in definitions if definition.state is not None}
+        others = [view.node.capabilities for view in directory.members() if view.is_active and not view.is_self]
+        return any(other.tags.get(SAVES_TAG) == "yes" and durable & set(other.addressable_types) for other in others)

@@ -1,0 +1,127 @@
+"""Keeps a call that is meant for a member of one cluster from running in another.
+
+Names prove nothing: a copy of the database has the cluster's name, its members and their addresses, and platforms
+reuse addresses. So nodes go by *marks*, which no copy can issue:
+
+- A node with a `directory` draws a mark at each start, and publishes it in the key that its lease keeps.
+- The members of a Raft group share the group's founding, which a restore draws anew.
+
+Each call to a member's address names the mark that the caller expects there, and the caller's own marks. The receiver
+refuses it unless it has the first, and knows one of the others. A client names only the first, when it calls a home
+that it has learned. Calls without marks pass: those of earlier releases, and those to addresses that a user has named.
+This stops mistakes, not forgery.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Sequence
+from functools import lru_cache
+from typing import Any, Final
+
+from orbit_lite.errors import ClusterError, ParseError, Status
+from orbit_lite.model import NodeId, NodeInfo, NodeView
+from orbit_lite.model._formats import MARK_TAG
+from orbit_lite.model.shards import read_ports
+from orbit_lite.rpc import Endpoint, Metadata, ServerCall
+from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
+from orbit_lite.rpc.wire.metadata import NOTHING
+
+#: Metadata with the receiver's mark.
+TO_METADATA: Final = "orbit-to"
+#: Metadata with the sender's marks, separated by blanks.
+_FROM_METADATA: Final = "orbit-from"
+#: These methods only ask who answers at an address.
+_FOR_ALL: Final = frozenset({"/orbit.lite.Diagnosis/Examine", "/orbit.lite.Shards/Describe"})
+
+
+class Marks:
+    """The marks as one event loop of a node knows them. Call `update` after each change of the members.
+
+    Members that have just left still count as senders: they finish their transactions.
+    """
+
+    def __init__(self, node_id: NodeId, members: Callable[[], Sequence[NodeView]]) -> None:
+        #: Returns the founding of the node's Raft group; empty: it has none, or none yet.
+        self.founding: Callable[[], str] = str
+        #: Called when a sender is refused. It may be a new member.
+        self.on_stranger: Callable[[], None] = lambda: None
+        self._node_id = node_id
+        self._members = members
+        self._by_node: dict[NodeId, str] = {}
+        self._by_address: dict[tuple[str | None, int | None], str] = {}
+        self._own: list[str] = []
+        self._known: set[str] = set()
+
+    def set_founding(self, founding: str) -> None:
+        """Take the founding from shard 0, which has the log."""
+        self.founding = lambda: founding
+
+    def update(self) -> None:
+        """Read the members' marks."""
+        founding = self.founding()
+        # Of two members at one address, the running one counts.
+        nodes = [view.node for view in sorted(self._members(), key=lambda view: view.reachable)]
+        self._by_node = {node.id: node.capabilities.tags.get(MARK_TAG, founding) for node in nodes}
+        self._by_address = {address: self._by_node[node.id] for node in nodes for address in _addresses(node)}
+        self._own = sorted({self._by_node.get(self._node_id, ""), founding} - {""})
+        self._known = {*self._by_node.values(), founding}
+
+    def for_clients(self, node_id: NodeId) -> str:
+        """Return the mark by which a client calls a member. In a cluster without marks, it follows from the id."""
+        self.update()
+        return self._by_node.get(node_id) or _mark_of_id(node_id)
+
+    def metadata_for(self, endpoint: Endpoint, is_new: bool) -> Metadata:
+        """Return what all calls to an endpoint carry. is_new: it gets its first call, perhaps before `update`."""
+        if is_new:
+            self.update()
+        if not (mark := self._by_address.get((endpoint.host, endpoint.port))):
+            return NOTHING
+        return Metadata({TO_METADATA: mark, _FROM_METADATA: " ".join(self._own)})
+
+    def check(self, call: ServerCall[Any, Any]) -> None:
+        """Raise ClusterError if a call is meant for another node, or comes from another cluster."""
+        receiver = call.metadata.get(TO_METADATA)
+        if receiver is None:
+            return
+        senders = str(call.metadata.get(_FROM_METADATA) or "").split()
+        if (self._is_own(receiver) and self._knows(senders)) or call.method.path in _FOR_ALL:
+            return
+        self.update()
+        if not self._is_own(receiver):
+            raise _refusal(f"the call is meant for another node than {self._node_id}, which has this address now")
+        if not self._knows(senders):
+            self.on_stranger()
+            raise _refusal(
+                f"{self._node_id} does not know the caller as a member: it has not registered yet, or uses a copy of "
+                "this cluster's directory"
+            )
+
+    def _is_own(self, mark: object) -> bool:
+        return mark in self._own or mark == _mark_of_id(self._node_id)
+
+    def _knows(self, senders: list[str]) -> bool:
+        return not senders or not self._known.isdisjoint(senders)
+
+
+@lru_cache(1_000)
+def _mark_of_id(node_id: NodeId) -> str:
+    return hashlib.sha256(ascii(str(node_id)).encode()).hexdigest()[:16]
+
+
+def _addresses(node: NodeInfo) -> list[tuple[str | None, int | None]]:
+    """Return host and port of a node, and of its shards."""
+    try:
+        main = _parse(node.url)
+        return [(main.host, port) for port in (main.port, *read_ports(node.capabilities.tags)) if port]
+    except ParseError:  # the cluster knows no address of it
+        return []
+
+
+#: Each change of one member reads the addresses of all.
+_parse = lru_cache(4_096)(Endpoint.parse)
+
+
+def _refusal(problem: str) -> ClusterError:
+    return ClusterError(problem, code=Status.UNAVAILABLE, retryable=True, metadata={EXECUTED_METADATA: "no"})
