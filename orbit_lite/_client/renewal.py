@@ -68,6 +68,8 @@ class FileRenewal:
         file, _ = credentials_of(self._path)
         if file is None or file.identity.node_id is not None:  # another CA renews it, or the node that owns it
             return
+        if not file.endpoints:  # from `cert create`: no node can renew it, and `refresh` warns before it expires
+            return
         async with self._make_pool() as pool:
             renewed = await self._renew(pool, file, is_due=now >= renewal_time(file, self._draw))
         if renewed is not None:

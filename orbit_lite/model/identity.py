@@ -27,6 +27,8 @@ _ROLES: Final = "?roles="
 
 #: Maximum length of the URI. A node id has at most 255 characters, which can need 12 each in percent-encoding.
 LONGEST_URI: Final = 4096
+#: The name in a certificate that all nodes of a cluster without Raft share.
+ANY_NODE: Final = "*"
 
 
 class Role(enum.Enum):
@@ -81,6 +83,11 @@ class Identity:
     def node_id(self) -> NodeId | None:
         """The node that has this identity, or None for clients and operators."""
         return NodeId.parse(self.name) if self.roles & {Role.NODE, Role.VOTER} else None
+
+    @property
+    def _is_shared(self) -> bool:
+        """Whether this is the identity of any node, whatever its id."""
+        return self.name == ANY_NODE and self.roles == {Role.NODE}
 
     @property
     def uri(self) -> str:

@@ -21,7 +21,7 @@ from orbit_lite._text import ip_of
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError
 from orbit_lite.model import Identity, NodeId
 from orbit_lite.node._local import LocalNode
-from orbit_lite.node.settings.naming import kept_name
+from orbit_lite.node.settings.naming import holds_state, kept_name, with_raft
 from orbit_lite.node.settings.node_config import CLUSTER_FILE, NodeConfig, raft_directory
 from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import Endpoint
@@ -87,8 +87,9 @@ def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standin
         return Standing.FOUNDER
     if config.directory is not None and not config.raft:
         raise ConfigurationError(
-            f"bind={config.bind!r}: this node needs certificates, and without Raft the cluster makes none. Name your "
-            "own files in [security], see docs/cluster/certificates.md. On a network that you trust, use --insecure"
+            f"bind={config.bind!r}: this node needs certificates, and without Raft the cluster makes none. Make "
+            "them with `orbit-lite cert create DIR`, and start all nodes with --cluster-file DIR/node.pem. Or name "
+            "your own files in [security]. On a network that you trust, use --insecure"
         )
     raise ConfigurationError(
         f"bind={config.bind!r}: others can reach this node, so it needs certificates. Join with the token that "
@@ -100,7 +101,7 @@ def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standin
 def _had_cluster(folder: Path) -> bool:
     """Return whether the node was a member of a cluster before, rather than just trying to join."""
     kept = kept_name(folder)
-    return raft_directory(folder).exists() and (kept is None or kept.is_member)
+    return raft_directory(folder).exists() and (holds_state(folder) if kept is None else kept.is_member)
 
 
 def with_cluster_file(config: NodeConfig) -> NodeConfig:
@@ -108,9 +109,30 @@ def with_cluster_file(config: NodeConfig) -> NodeConfig:
     if config.cluster_file is None:
         return config
     file = ClusterFile.read(config.cluster_file)
+    if file.identity._is_shared:
+        return _as_replica(config, file)
     if (node_id := file.identity.node_id) is None:
         raise ConfigurationError(f"cluster_file={str(config.cluster_file)!r}: is for {file.identity}, not for a node")
     return replace(config, node_id=node_id, cluster_id=file._cluster_id, join=config.join or file.endpoints)
+
+
+def _as_replica(config: NodeConfig, file: ClusterFile) -> NodeConfig:
+    """Return the configuration of a node whose cluster file is that of all nodes."""
+    setting = f"cluster_file={str(config.cluster_file)!r}"
+    if with_raft(config).raft:
+        raise ConfigurationError(
+            f"{setting}: is shared by all nodes, and members of Raft need a certificate each. Use it with --directory "
+            "and --state"
+        )
+    if config.cluster_id not in ("default", file._cluster_id):  # the id chooses the schema with the state
+        raise ConfigurationError(
+            f"{setting}: is for cluster {file._cluster_id!r}. Make the files with `orbit-lite cert create DIR "
+            f"--cluster-id {shell_word(config.cluster_id)}`"
+        )
+    if config.secure is False or config.security.certificate not in (None, config.cluster_file):
+        raise ConfigurationError(f"{setting}: contradicts --insecure and security.certificate")
+    security = replace(config.security, certificate=config.cluster_file)
+    return replace(config, cluster_id=file._cluster_id, security=security)
 
 
 def _origin_of(config: NodeConfig) -> Origin | None:

@@ -141,7 +141,7 @@ class Protection:
             await self._certificates.obtain()
             self.credentials.load()
             identity, node_id = self.credentials.identity, self._certificates.node_id
-            if identity is not None and identity.node_id != node_id:
+            if identity is not None and identity.node_id != node_id and not identity._is_shared:
                 raise ConfigurationError(
                     f"the certificate is of {identity}, and this is {node_id}: give the node that id, or a certificate "
                     "of its own"

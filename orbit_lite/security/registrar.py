@@ -208,6 +208,8 @@ class Registrar:
             return await self._sign(identity, serial, hosts)
 
     async def _sign(self, identity: Identity, serial: int, hosts: Sequence[str]) -> ClusterFile:
+        if identity._is_shared:  # it could speak in the name of any voter
+            raise ParseError(f"a node of this cluster needs a name of its own, not {identity.name}")
         if self.authority is None or self.lacks:
             raise Unavailable("the authority is being replaced: try again", executed=Executed.NO)
         return await asyncio.to_thread(

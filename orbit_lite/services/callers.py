@@ -99,7 +99,7 @@ def check_name(node_id: NodeId, kind: type[ClusterError] = ClusterError) -> None
     """Raise an error of this kind if the calling node's certificate is not that of `node_id`."""
     call = current_call()
     identity = None if call is None else call.peer.identity
-    if isinstance(identity, Identity) and identity.node_id != node_id:
+    if isinstance(identity, Identity) and identity.node_id != node_id and not identity._is_shared:
         raise kind(f"{quote(identity.name)} speaks in the name of {node_id}: use the id in the node's certificate")
 
 

@@ -122,6 +122,35 @@ def _left(expires: int, now: float) -> str:
 # ---------------------------------------------------------------- cluster files
 
 
+@cert.command(short_help="Make the files for a cluster of identical replicas.")
+@click.argument("folder", metavar="DIR", type=UserPath(file_okay=False))
+@click.option("--cluster-id", metavar="ID", help="Name of the cluster. Default: that of DIR's files, or default.")
+@click.option(
+    "--client", "clients", multiple=True, metavar="NAME", help="Write NAME.pem for a client; repeat for more."
+)
+@json_option
+def create(*, folder: Path, cluster_id: str | None, clients: tuple[str, ...], as_json: bool) -> None:
+    """Make the cluster files for nodes with --directory and --state, and for their clients. It needs no running node.
+
+    Give DIR/node.pem to all nodes as --cluster-file. The files are valid for a year. Keep DIR secret, and run the
+    command again to renew them all: old and new files work together.
+    """
+    from orbit_lite.node import NodeConfig
+    from orbit_lite.security._replicas import create_files
+
+    if cluster_id is not None:
+        cluster_id = NodeConfig(cluster_id=cluster_id).cluster_id  # as a node reads and checks it
+    files = create_files(folder, cluster_id, clients, int(time.time()))
+    listed = [
+        {"file": str(path), "identity": made.identity.uri, "expires": made.expires} for path, made in files.items()
+    ]
+    lines = []
+    for path, made in files.items():
+        owner = "all nodes" if made.identity._is_shared else made.identity
+        lines.append(f"{path} is for {owner}, until {moment(made.expires * 1000)}")
+    print_result({"files": listed}, "\n".join(lines), as_json=as_json)
+
+
 @cert.command(short_help="Write a cluster file for another program.")
 @click.argument("file", type=UserPath(allow_dash=True))
 @click.option("--role", type=_ROLES, default="client", show_default=True, help="What its owner may do.")

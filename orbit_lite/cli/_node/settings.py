@@ -53,7 +53,7 @@ _OPTIONS = (
     click.option(
         "--cluster-file",
         metavar="FILE",
-        help="Join with a file from `orbit-lite cert export` instead.",
+        help="Join with a file from `orbit-lite cert export` or `cert create`.",
     ),
     click.option(
         "--secure/--insecure",

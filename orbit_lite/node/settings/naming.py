@@ -33,6 +33,8 @@ from orbit_lite.model import NodeId
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.security import bookmarks
 from orbit_lite.storage._data_dir import KeptName, keep_name, kept_name
+from orbit_lite.storage._inspection import describe
+from orbit_lite.storage.database import exists
 
 __all__ = ["KeptName", "check_name", "identified", "keep_name", "kept_name", "with_raft"]
 
@@ -69,12 +71,21 @@ def identified(config: NodeConfig) -> NodeConfig:
     drawn = NodeId("node-" + "".join(secrets.choice(_ALPHABET) for _ in range(_DRAWN_LENGTH)))
     folder = config.data_dir or Path(_folder_name(config, drawn))
     kept = kept_name(folder)
-    if config.node_id is None and kept is None and raft_directory(folder).exists():
+    if config.node_id is None and kept is None and holds_state(folder):
         raise ConfigurationError(f"{folder} holds the state of a node and does not say which: name it with --node-id")
     node_id = config.node_id or drawn
     if kept is not None and config.node_id in (None, _trimmed(kept.node_id)):
         node_id = kept.node_id
     return replace(config, data_dir=folder, node_id=node_id)
+
+
+def holds_state(folder: Path) -> bool:
+    """Return whether a folder has a log that may have been used. A first start makes it before it saves its name."""
+    log = raft_directory(folder)
+    try:
+        return exists(log) and ((report := describe(log)).last_index > 0 or report.hard_state.term > 0)
+    except OrbitError:  # it is locked or damaged
+        return True
 
 
 def _trimmed(node_id: NodeId) -> NodeId:

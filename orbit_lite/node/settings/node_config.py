@@ -194,7 +194,7 @@ class NodeConfig(Config):
 
     cluster_file: Path | None = setting(None, PATH, key="cluster.file", variable="ORBIT_CLUSTER_FILE")
     """A file from `orbit-lite cert export` with which this node joins a cluster, instead of `join`. It has no effect on
-    a node that already belongs to a cluster."""
+    a node that already belongs to a cluster. Or `node.pem` from `orbit-lite cert create`, which all nodes share."""
 
     certificate_life: float = seconds(90 * 86_400.0, 60.0, key="security.certificate_life")
     """Lifetime of the certificates that the cluster's CA issues. Nodes renew their certificates at 50 to 80 % of it."""

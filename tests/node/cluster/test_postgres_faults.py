@@ -18,6 +18,7 @@ from orbit_lite import OrbitClient
 from orbit_lite._demo.cluster import NodeProcess
 from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.errors import InvocationFailed, OrbitError
+from orbit_lite.security._replicas import create_files
 from orbit_lite.testing.postgres import LocalPostgres
 from tests.node.cluster.postgres_shop import CONCURRENCY, Desk, Job
 
@@ -49,13 +50,19 @@ def url_of(primary, standby):
 
 
 class Containers:
-    """A node at each port. A node that is replaced gets a new name, as a container does."""
+    """A node at each port. A node that is replaced gets a new name, as a container does.
+
+    All nodes have TLS from the same file.
+    """
 
     def __init__(self, url, folder, ports):
         path = os.pathsep.join([str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])])
         self.nodes = {}
-        self.urls = [f"http://127.0.0.1:{port}" for port in ports]
+        self.urls = [f"https://127.0.0.1:{port}" for port in ports]
         self._settings = {"ORBIT_STATE": url, "ORBIT_DIRECTORY": url, "PYTHONPATH": path}
+        create_files(folder / "secrets", None, [], int(time.time()))
+        self._settings["ORBIT_CLUSTER_FILE"] = str(folder / "secrets" / "node.pem")
+        self.client_file = folder / "secrets" / "client.pem"
         self._folder = folder
         self._ports = ports
         self._numbers = itertools.count()
@@ -160,7 +167,7 @@ async def test_the_bank_and_a_queue_outlast_kills_freezes_a_restart_and_a_promot
         containers = Containers(url_of(primary, standby), tmp_path, [reserve_port() for _ in range(3)])
         stack.push_async_callback(containers.close)
         await asyncio.gather(*map(containers.start, range(3)))
-        client = await stack.enter_async_context(OrbitClient(containers.urls))
+        client = await stack.enter_async_context(OrbitClient(containers.urls, cluster_file=containers.client_file))
         for name in ACCOUNTS:
             await client.actor(Account, name, timeout=PATIENCE).credit(OPENING)
 
