@@ -299,7 +299,7 @@ class _ServerStream:
             self._service._conceal(error)
             content = write_error(error)
         await self._reply(message.message_id, message.source, content)
-        if self.running == {asyncio.current_task()} and not self._over.done():
+        if len(self.running) == 1 and not self._over.done():
             self._stream.may_be_left = True  # the client may leave before `_served` has its turn
 
     def _served(self, task: asyncio.Task[None]) -> None:

@@ -23,6 +23,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter, OrderedDict
+from functools import cached_property, partial
+from time import monotonic
 from typing import Any, cast
 
 from orbit_lite import _compat
@@ -63,6 +65,7 @@ from orbit_lite.model import (
     Unicast,
 )
 from orbit_lite.rpc import Channel, Internal, Method, PooledChannel, ResourceExhausted, current_deadline, rpc_error
+from orbit_lite.rpc.link.timers import Timers
 from orbit_lite.services.actors.invocation_errors import read_error
 from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub, MessageProto
 
@@ -143,6 +146,10 @@ class InvocationStream:
         self._is_open = False
         self._is_closed = False
 
+    @cached_property
+    def _timers(self) -> Timers:
+        return Timers(asyncio.get_running_loop())
+
     # ---------------------------------------------------------------- for callers
 
     @property
@@ -195,7 +202,7 @@ class InvocationStream:
         if self._runner is None:
             # Use a separate context: the stream must not inherit the first caller's deadline.
             self._runner = spawn(self._run(), f"actor stream to {self.peer}")
-        timer = call.answer.get_loop().call_later(limit, self._expire, call, limit)
+        timer = self._timers.start(monotonic() + limit, partial(self._expire, call, limit))
         try:
             return await call.answer
         finally:
@@ -221,6 +228,7 @@ class InvocationStream:
         self._refuse_calls()
         if self._runner is None:
             return
+        self._timers.stop()
         try:
             if is_idle:
                 self._work.set()  # the writer ends our side

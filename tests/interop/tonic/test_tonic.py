@@ -84,9 +84,13 @@ async def test_a_large_result_fails_only_its_own_call(tonic):
     assert len(large) == 4_194_002
 
 
-async def test_a_node_is_healthy_and_refuses_its_raft(tonic, tmp_path):
-    async with OrbitNode(port=0, data_dir=tmp_path) as node:
+async def test_a_node_tells_it_its_health(tonic):
+    async with OrbitNode(port=0) as node:
         assert await tonic("health", node.port) == ["Serving"] * 2
+
+
+async def test_a_node_refuses_its_raft(tonic, tmp_path):
+    async with OrbitNode(port=0, data_dir=tmp_path) as node:
         assert await tonic("raft", node.port) == ["Err(FailedPrecondition)"] * 2
 
 
