@@ -68,7 +68,7 @@ def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], st
 
 
 def _handlers(scope: Scope, method: MethodDescriptor, name: str, start: list[str]) -> Iterator[str]:
-    """Yield the method that users override, and the handler around it, whose form `rpc.method` recognises."""
+    """Yield the method that users override, and the handler around it."""
     request = names.of_request(scope.package.name, method.input_type, streams=method.client_streaming)
     taken = _hint(scope, method.input_type, method.client_streaming, "AsyncIterator")
     returned = _hint(scope, method.output_type, method.server_streaming, "AsyncIterator")

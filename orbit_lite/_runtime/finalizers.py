@@ -12,7 +12,7 @@ import gc
 import sys
 from collections.abc import Callable
 from contextvars import Context
-from time import monotonic
+from time import monotonic, process_time
 from typing import Any, Final, TypeVar, cast
 from weakref import WeakValueDictionary
 
@@ -29,7 +29,7 @@ FINALIZES_LATE: Final = sys.implementation.name != "cpython"
 #: Seconds that a queue stands still before a collection. They double while that does not help, up to the second value.
 _STUCK: Final = 0.25
 _LONGEST_STUCK: Final = 8.0
-#: The pause between two such collections, as a multiple of the time that the first took.
+#: The pause between two such collections, as a multiple of the CPU time that the first took.
 _REST: Final = 10
 
 
@@ -71,14 +71,14 @@ class _Watch:
 
     def _look(self, before: object, delay: float) -> None:
         first = self._first_waiter()
-        began = monotonic()
         if first is None:
             del _watches[self._key]
-        elif first is not before or began < _Watch.rests_until:
+        elif first is not before or monotonic() < _Watch.rests_until:
             self._look_after(_STUCK)
         else:
+            began = process_time()
             gc.collect()
-            _Watch.rests_until = monotonic() + _REST * (monotonic() - began)
+            _Watch.rests_until = monotonic() + _REST * (process_time() - began)
             self._look_after(min(2 * delay, _LONGEST_STUCK))
 
 

@@ -120,7 +120,8 @@ SIZES = st.integers(0, 3 * MIB) | st.sampled_from([64 * KIB - 6, 128 * KIB - 5, 
 FLOWS = st.builds(Flow, st.booleans(), st.integers(0, 5), SIZES, PAUSES, PAUSES, st.booleans())
 
 
-@settings(max_examples=25)
+@pytest.mark.slow
+@settings(max_examples=50)
 @given(st.lists(FLOWS, min_size=1, max_size=8), st.sampled_from(["channel", "pool"]))
 @example([Flow(False, 4, 500_000, 1, waits=True)] * 8, "channel")
 @example([Flow(False, 3, 2 * MIB, 45)], "pool")

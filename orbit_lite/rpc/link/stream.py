@@ -478,6 +478,7 @@ class Stream:
         """
         connection = self.connection
         backlog, limit = connection.backlog, connection.settings.stall_timeout
+        size += sum(len(data) for data, held in self._data if not held)  # a small request, which came whole
         counted = self.hold(size)
         try:
             while backlog.is_full and self.failure is None:

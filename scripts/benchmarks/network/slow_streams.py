@@ -18,6 +18,8 @@ SLOW, TRANSPORT = "slow-streams", "transport"
 SIDE = "benchmarks.network.slow_streams_side"
 READERS = "1,000 streams on 10 connections, each read once a second"
 SECONDS = 120
+#: Measurements of each installation in one repeat.
+TURNS = 6
 #: By case: the connections, the method, and the bytes of each reply. Each connection makes as many calls as it may.
 UNREAD = {
     f"{connections} connections that never read {text}": (connections, method, size)
@@ -72,11 +74,11 @@ def transport(run: Run) -> Iterator[Step]:
     if run.against is None:
         run.results.note(TRANSPORT, OTHER, "not measured: name it with --against")
         return
-    for case in WORKS:
-        yield f"{TRANSPORT}: {case}", partial(_compare, run, Contender(OTHER, OURS, run.against), case)
+    for _ in range(run.repeats):  # in new processes, since two of the same code differ by some percent for good
+        yield TRANSPORT, partial(_compare, run, Contender(OTHER, OURS, run.against))
 
 
-def _compare(run: Run, other: Contender, case: str) -> None:
+def _compare(run: Run, other: Contender) -> None:
     ours = Contender(OURS, OURS)
     its_own_code = {"PYTHONPATH": str(ROOT / "scripts"), "PYTHONSAFEPATH": "1"}
     with ExitStack() as ending:
@@ -86,10 +88,12 @@ def _compare(run: Run, other: Contender, case: str) -> None:
         }
         for pair in pairs.values():
             pair.connect()
-            _work(pair, case, run.warm_up(ours))
-        for _, contender in run.interleaved(list(pairs)):
-            found = _work(pairs[contender], case, run.seconds)
-            run.results.add(TRANSPORT, case, contender.name, found | {"per_cpu_s": 1e6 / found["cpu_us"]})
+        for case in WORKS:
+            for pair in pairs.values():
+                _work(pair, case, run.warm_up(ours))
+            for contender in (ours, other, other, ours) * (TURNS // 2):
+                found = _work(pairs[contender], case, run.seconds / TURNS)
+                run.results.add(TRANSPORT, case, contender.name, found | {"per_cpu_s": 1e6 / found["cpu_us"]})
 
 
 def _work(pair: Pair, case: str, seconds: float) -> dict[str, float]:
