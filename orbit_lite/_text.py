@@ -80,6 +80,12 @@ def meant_by(word: str, known: Iterable[str]) -> str:
     return min((name for name in known if name != word and forms(name) & forms(word)), default="")
 
 
+def endpoints_in(text: str) -> list[str]:
+    """Return the endpoints of a list with commas. A comma in the path of a Unix socket belongs to that path."""
+    parts = [text] if trim(text).startswith("unix:") else text.split(",")
+    return list(filter(None, map(trim, parts)))
+
+
 def path_of(written: str | Path) -> Path:
     """Return the path that a person means: trimmed, and with the home folder for `~`.
 

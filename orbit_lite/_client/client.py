@@ -28,7 +28,7 @@ from orbit_lite._client.homes import Way
 from orbit_lite._client.nodes import Failover, Nodes
 from orbit_lite._client.sessions import Session, Sessions
 from orbit_lite._client.sharded_peer import ShardedPeer
-from orbit_lite._text import path_of, trim
+from orbit_lite._text import endpoints_in, path_of, trim
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
 from orbit_lite.config import Duration, seconds_of
@@ -68,9 +68,12 @@ def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
     from orbit_lite.security.clusters import nearby  # noqa: PLC0415
 
     url, file = (trim(os.environ.get(name, "")) for name in ("ORBIT_ENDPOINT", "ORBIT_CLUSTER_FILE"))
+    urls = endpoints_in(url)
     if file:
-        return Path(file), [url] if url else None
-    return nearby(url or local_node(_DEFAULT))
+        return Path(file), urls or None
+    if len(urls) > 1:
+        return nearby(urls[0])[0], urls
+    return nearby(urls[0] if urls else local_node(_DEFAULT))
 
 
 def _entrances(

@@ -12,7 +12,6 @@ from orbit_lite._actors.registry import ActorType, actor, actor_type_of
 from orbit_lite._actors.workflows.declaring import workflow
 from orbit_lite._actors.workflows.keywords import check_step_options
 from orbit_lite._actors.workflows.replay.identity.copies import deep_copy
-from orbit_lite._jobs.local_nodes import Address, local_nodes
 from orbit_lite._runtime.program import LOADED_WITH
 from orbit_lite._values.methods import Method
 from orbit_lite.config import Duration, limit_of, seconds_of
@@ -108,11 +107,7 @@ class JobDefinition:
         perform = self._step_function()
 
         async def run(instance: Any, /, *args: Any, **keywords: Any) -> Any:
-            context = instance.context
-            call = _Call(function, args, keywords)
-            if self._is_in_subprocess and context._cell is not None:  # `actors check` has no node
-                call.node = context._way()._workflows.engine.address() or Address("", "", None)
-            return await context.step(_STEP, perform, call, **self._step_options)
+            return await instance.context.step(_STEP, perform, _Call(function, args, keywords), **self._step_options)
 
         signature = inspect.signature(function)
         instance = inspect.Parameter("_job_actor", inspect.Parameter.POSITIONAL_ONLY)
@@ -150,8 +145,6 @@ class _Call:
     def __init__(self, function: Callable[..., Any], args: Sequence[Any], keywords: Mapping[str, Any]) -> None:
         self._function = function
         self._arguments = args, keywords
-        #: Where a worker process finds its node.
-        self.node: Address | None = None
 
     def make(self) -> Any:
         """Call the function. Each attempt gets its own copy of the arguments."""
@@ -160,13 +153,12 @@ class _Call:
 
 
 class _InWorker:
-    """Makes a call in a worker process, whose launches then go to its node. name: for messages."""
+    """Makes a call in a worker process. name: that of the job's function, which messages show."""
 
     def __init__(self, name: str) -> None:
         self.__qualname__ = name
 
     def __call__(self, call: _Call) -> Any:
-        local_nodes.parent = call.node
         return call.make()
 
 

@@ -10,20 +10,6 @@ from orbit_lite._runtime.loop_hooks import reset_after_fork
 
 if TYPE_CHECKING:
     from orbit_lite._client.blocking import BlockingClient
-    from orbit_lite.security.credentials import CredentialFiles
-
-
-class Address(NamedTuple):
-    """How another process of this machine reaches a node.
-
-    Attributes:
-        url: empty for a node in memory.
-        files: the node's certificate, if it has one.
-    """
-
-    url: str
-    cluster_id: str
-    files: CredentialFiles | None
 
 
 class Entry(NamedTuple):
@@ -44,8 +30,6 @@ class LocalNodes:
 
     def __init__(self) -> None:
         self._entries: dict[ActorCaller, Entry] = {}
-        #: In a worker process that runs a job, the worker's node.
-        self.parent: Address | None = None
         reset_after_fork[self] = LocalNodes._clear
 
     def _clear(self) -> None:

@@ -1,7 +1,7 @@
 """Chooses the node or client through which a job is launched. The first of these that exists counts:
 
 1. that of the transaction around the running code;
-2. the node whose method, step or job is running, also if that job has a worker process;
+2. the node whose method, step or job is running, also in a worker process;
 3. a node in this process that hosts the job;
 4. a node in memory, so that no test reaches a real cluster;
 5. a client that finds its cluster as `BlockingClient()` does.
@@ -17,8 +17,9 @@ from typing import Any, NamedTuple, TypeVar, cast
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.turns.scope import current_scope
+from orbit_lite._actors.workers import NodeAddress, own_node
 from orbit_lite._client.blocking import BlockingClient
-from orbit_lite._jobs.local_nodes import Address, local_nodes
+from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.client._loop_thread import refuse_coroutines
 
@@ -55,11 +56,11 @@ def refuse_blocking() -> None:
 
 
 @cache
-def _client_of(node: Address) -> BlockingClient:
+def _client_of(node: NodeAddress) -> BlockingClient:
     from orbit_lite.security.credentials import ClusterCredentials  # noqa: PLC0415  # only workers need it
 
     if not node.url:
-        raise ConfigurationError("a job in a subprocess cannot reach a node in memory: test this with an OrbitNode")
+        raise ConfigurationError("a worker process cannot reach a node in memory: test this with an OrbitNode")
     credentials = None if node.files is None else ClusterCredentials(node.files, node.cluster_id)
     return BlockingClient(node.url, ssl=credentials, proxy=False)
 
@@ -80,8 +81,8 @@ class Router:
         home = None if call is None else getattr(call.owner, "_home", None)
         if call is not None and home is not None and home.is_in_this_process:
             return Route(cast(ActorCaller, call.owner))
-        if local_nodes.parent is not None:
-            return Route.through(_client_of(local_nodes.parent))
+        if own_node:
+            return Route.through(_client_of(own_node[0]))
         node = local_nodes.find(actor_type)
         if node is None:
             return Route.through(self._client)

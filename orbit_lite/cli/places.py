@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from orbit_lite._text import trim
+from orbit_lite._text import endpoints_in
 from orbit_lite.cli._paths import UserPath
 
 if TYPE_CHECKING:
@@ -69,9 +69,19 @@ def endpoint_option(function: _Function) -> _Function:
         show_default=True,
         show_envvar=True,
         metavar="URL",
-        callback=lambda _, __, value: trim(value),
+        callback=_one_node,
         help="The node to ask: HOST:PORT, http(s)://HOST:PORT or unix:/PATH.",
     )(function)
+
+
+def _one_node(_: click.Context, __: click.Parameter, value: str) -> str:
+    """Return the first node that listens, if the value names several, as ORBIT_ENDPOINT may for clients."""
+    urls = endpoints_in(value)
+    if len(urls) < 2:
+        return urls[0] if urls else ""
+    from orbit_lite.security.bookmarks import listens
+
+    return next((url for url in urls if listens(url if "://" in url else f"//{url}")), urls[0])
 
 
 def _remember(context: click.Context, _: click.Parameter, value: Path | None) -> None:

@@ -13,9 +13,9 @@ from typing import Any
 from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._actors.tracing import traced
 from orbit_lite._actors.transactions.ports import OtherCoordinators
+from orbit_lite._actors.workers import NodeAddress
 from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._admin.status.diagnosis import judge_attempt
-from orbit_lite._jobs.local_nodes import Address
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import Homes, NodeId, NodeView, Records
@@ -113,6 +113,7 @@ class Hosting:
             backoff=pool.policy.failover,
             idempotent=config.retry.idempotent_methods,
         )
+        actors._shared.threads.node_address = NodeAddress
         peers.on_gone = actors._retry_now
         file = None if config.data_dir is None else config.data_dir / f"attempts-{split_shard(shard)[1]}"
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
@@ -173,7 +174,7 @@ class GrpcHosting(Hosting):
             )
         self._pool = pool
         self._protection = protection
-        self.actors._workflows.engine.address = self._address
+        self.actors._shared.threads.node_address = self._address
         self._server: Server | None = None
         allow, transactions = protection.allow, self.actors.transactions
         self.actors._queries.forward = partial(ask_host, directory.members, pool)
@@ -228,10 +229,10 @@ class GrpcHosting(Hosting):
         )
         return name, "" if is_early else rights
 
-    def _address(self) -> Address:
+    def _address(self) -> NodeAddress:
         url = next((view.node.url for view in self._members() if view.is_self), "")
         credentials = self._protection.credentials
-        return Address(url, self._config.cluster_id, None if credentials is None else credentials.files)
+        return NodeAddress(url, self._config.cluster_id, None if credentials is None else credentials.files)
 
     async def _ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
         channel = self._pool.channel(await self.routes.resolve_node(node_id), retry=False)

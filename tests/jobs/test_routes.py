@@ -1,5 +1,6 @@
 """Real nodes host groups, launches find them, and operators see each job by its name."""
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -9,7 +10,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from orbit_lite import InvocationFailed, Jobs, OrbitNode
+from orbit_lite import InvocationFailed, Jobs, OrbitClient, OrbitNode, actor
 from orbit_lite.cli.main import main
 from tests import needs
 
@@ -40,6 +41,12 @@ async def hang():
 @gpu.job
 def train(): ...
 """
+
+
+@actor("Echo")
+class Echo:
+    async def echo(self, text):
+        return text
 
 
 @pytest.fixture(autouse=True)
@@ -105,6 +112,14 @@ def test_operators_see_a_job_by_its_name(port, reserve_port, capsys):
         assert (
             "shop.send:later, run 'later'" in subprocess.run([*check, "changed"], capture_output=True, text=True).stdout
         )
+
+
+async def test_the_variable_may_name_several_nodes(port, monkeypatch):
+    async with OrbitNode(port=0, actors=[Echo]) as node:
+        monkeypatch.setenv("ORBIT_ENDPOINT", f"http://127.0.0.1:{port}, {node.url}")  # nothing listens at the first
+        async with OrbitClient() as client:
+            assert await client.actor(Echo).echo("tea") == "tea"
+        assert await asyncio.to_thread(main, ["health"]) == 0
 
 
 FORKING = """

@@ -77,7 +77,7 @@ def in_subprocess(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, 
 
 async def _run(threads: Threads, work: WorkerCall, wrapper: object) -> Any:
     if threads.workers is None:
-        threads.workers = Workers()
+        threads.workers = Workers(threads.node_address())
     # A step that consists of this call has done nothing while it waits. So it can be left to another node.
     step = current_step.get()
     may_begin = step.may_begin if step is not None and step.function is wrapper else None

@@ -30,6 +30,7 @@ from orbit_lite.background import share_gil, start_thread
 from orbit_lite.telemetry import Sample
 
 if TYPE_CHECKING:
+    from orbit_lite._actors.workers import NodeAddress
     from orbit_lite._actors.workers.pool import Workers
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -53,6 +54,8 @@ class Threads:
         self._lanes[Lane.WORKER] = Places(config.subprocesses or usable_cores(), is_strict=True)
         #: The processes for the jobs of that lane, from its first job on.
         self.workers: Workers | None = None
+        #: Returns how those processes reach their node. The node sets it.
+        self.node_address: Callable[[], NodeAddress | None] = lambda: None
         self.pace = Pace(self._dispatch_all)
         self._started: dict[Job, None] = {}
         self._working: set[Job] = set()

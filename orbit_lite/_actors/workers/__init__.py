@@ -14,6 +14,7 @@ when one worker dies. That of anyio leaves a worker's children running, and the 
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
+from typing import Any, NamedTuple
 
 from orbit_lite.errors import ConfigurationError
 
@@ -21,6 +22,23 @@ from orbit_lite.errors import ConfigurationError
 worker_step_key: ContextVar[Callable[[], str]] = ContextVar("orbit_lite.worker_step_key", default=str)
 #: Is set while this process is a worker that imports the program.
 is_importing = threading.Event()
+
+
+class NodeAddress(NamedTuple):
+    """How a worker reaches its node, to launch jobs.
+
+    Attributes:
+        url: empty for a node in memory.
+        files: the node's `CredentialFiles`, if it has a certificate.
+    """
+
+    url: str = ""
+    cluster_id: str = ""
+    files: Any = None
+
+
+#: In the worker of a node, it has one item.
+own_node: list[NodeAddress] = []
 
 
 class NoProcesses(ConfigurationError):

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final
 
-from orbit_lite._actors.workers import NoProcesses, logs
+from orbit_lite._actors.workers import NodeAddress, NoProcesses, logs
 from orbit_lite._actors.workers.exceptions import unpack_error
 from orbit_lite._actors.workers.messages import Kind, receive, send
 from orbit_lite._actors.workers.pickling import pack, pack_call, unpack
@@ -58,9 +58,10 @@ class _Worker:
 
 
 class Workers:
-    """The idle workers of one actor system. Any thread may use this."""
+    """The idle workers of one actor system. Any thread may use this. node: None if no node has the workers."""
 
-    def __init__(self) -> None:
+    def __init__(self, node: NodeAddress | None) -> None:
+        self.node = node
         self._lock = threading.Lock()
         self._idle: list[_Worker] = []
         self._is_closed = False
@@ -137,7 +138,7 @@ class WorkerCall:
                 return None
             if worker.modules is None or not worker.modules.issuperset(self._modules):
                 with starting():
-                    self._load(worker)
+                    self._load(worker, workers.node)
             levels = logs.levels()
             request = self._call, self._step_key, None if levels == worker.levels else levels
             worker.levels = levels
@@ -154,12 +155,12 @@ class WorkerCall:
             if self._worker is not None:
                 self._worker.child.kill()
 
-    def _load(self, worker: _Worker) -> None:
+    def _load(self, worker: _Worker, node: NodeAddress | None) -> None:
         loaded = worker.modules or set()
         missing = {name: place for name, place in self._modules.items() if name not in loaded}
         settings = None if worker.has_django else _packed_settings()
         try:
-            self._ask(worker, Kind.LOAD, (sys.path, sys.argv, settings, missing))
+            self._ask(worker, Kind.LOAD, (node, sys.path, sys.argv, settings, missing))
         except CannotTravel:
             worker.child.kill()  # it has half of a module
             raise

@@ -15,7 +15,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 
-from orbit_lite._actors.workers import is_importing, worker_step_key
+from orbit_lite._actors.workers import NodeAddress, is_importing, own_node, worker_step_key
 from orbit_lite._actors.workers.exceptions import pack_error
 from orbit_lite._actors.workers.logs import Forwarder, set_levels
 from orbit_lite._actors.workers.messages import Kind, receive, send
@@ -64,7 +64,10 @@ def main(pipes: list[str]) -> None:
             tell(*outcome)
 
 
-def _load(path: list[str], argv: list[str], settings: dict[str, bytes] | None, modules: Modules) -> _Outcome:
+def _load(
+    node: NodeAddress | None, path: list[str], argv: list[str], settings: dict[str, bytes] | None, modules: Modules
+) -> _Outcome:
+    own_node[:] = [] if node is None else [node]
     sys.path[:] = path
     sys.argv[:] = argv
     is_importing.set()
