@@ -233,7 +233,7 @@ class Supervisor:
         before = self._members
         # A shard takes all members for running, so it must not learn of one whose address has passed to another.
         self._members = {
-            node.id: dataclasses.replace(node, lease=None)
+            node.id: dataclasses.replace(self._marks.marked(node), lease=None)
             for node in nodes
             if node.id in running or node.url not in taken
         }

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
 
@@ -53,9 +54,10 @@ class Marks:
         self._own: list[str] = []
         self._known: set[str] = set()
 
-    def set_founding(self, founding: str) -> None:
-        """Take the founding from shard 0, which has the log."""
-        self.founding = lambda: founding
+    def marked(self, node: NodeInfo) -> NodeInfo:
+        """Return a member with its mark among its tags, for a shard: only shard 0 knows the founding."""
+        tags = {MARK_TAG: self.founding(), **node.capabilities.tags}
+        return replace(node, capabilities=replace(node.capabilities, tags=tags))
 
     def update(self) -> None:
         """Read the members' marks."""
