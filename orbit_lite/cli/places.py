@@ -16,6 +16,7 @@ import click
 
 from orbit_lite._text import endpoints_in
 from orbit_lite.cli._paths import UserPath
+from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:
     from orbit_lite.security.credentials import ClusterCredentials
@@ -91,6 +92,21 @@ def _remember(context: click.Context, _: click.Parameter, value: Path | None) ->
 def has_cluster_file() -> bool:
     """Return whether the current command was given --cluster-file, so that its node needs credentials."""
     return click.get_current_context().meta.get(_KEY) is not None
+
+
+def names_node() -> bool:
+    """Return whether the current command says which node to ask: by --endpoint, or by a cluster file with addresses."""
+    context = click.get_current_context()
+    if context.get_parameter_source("endpoint") is not click.core.ParameterSource.DEFAULT:
+        return True
+    if not has_cluster_file():
+        return False
+    from orbit_lite.security.cluster_file import header, read_private
+
+    try:
+        return bool(header(read_private(context.meta[_KEY])).get("endpoints"))
+    except OrbitError:  # the attempt to connect reports it
+        return True
 
 
 def probed(endpoint: str) -> str:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from contextlib import aclosing, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -11,7 +13,7 @@ import click
 from orbit_lite.cli._node.quick import is_serving
 from orbit_lite.cli.options import connected, endpoint_option, json_option, run, timeout_option
 from orbit_lite.cli.output import print_json
-from orbit_lite.cli.places import has_cluster_file, probed
+from orbit_lite.cli.places import DEFAULT_ENDPOINT, has_cluster_file, names_node, probed
 from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import OrbitError, quote
 
@@ -28,6 +30,9 @@ _CALL_FAILED = 3
 _NOT_SERVING = 4
 
 _POLL_INTERVAL = 1.0  # seconds between checks of a server without the Watch method
+#: What may set a node's address, besides the variables for its port. The files are those of `loading.SEARCH_PATH`.
+_SETTINGS = ("ORBIT_CONFIG", "ORBIT_BIND")
+_FILES = ("config/orbit-lite.toml", "/etc/orbit/orbit-lite.toml")
 
 
 @click.command(short_help="Check whether a node is serving.")
@@ -40,16 +45,37 @@ def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json:
     """Check whether a node, or one SERVICE of it, is serving. If not, say why.
 
     The services `readiness` and `liveness` are for orchestrators: a node that is not live needs a restart.
+    Without --endpoint, it finds the port as `serve` does: by ORBIT_GRPC_PORT, the configuration file, or PORT.
 
     \b
     Exit status, the same as that of grpc_health_probe:
       0  serving          1  bad arguments      2  no connection
       3  the call failed  4  not serving
     """
-    if not watch and not has_cluster_file() and is_serving(probed(endpoint), service):
+    served = _served_endpoint()
+    endpoint = served or endpoint
+    if not watch and not has_cluster_file() and is_serving(served or probed(endpoint), service):
         _print(service, "SERVING", (), as_json=as_json)
         return _SERVING
     return run(_health(service, watch=watch, endpoint=endpoint, timeout=timeout, as_json=as_json))
+
+
+def _served_endpoint() -> str | None:
+    """Return where `serve` would listen here. None: at the default, or the command names its node."""
+    if names_node():
+        return None
+    if not any(map(os.environ.get, _SETTINGS)) and not any(Path(file).is_file() for file in _FILES):
+        port = os.environ.get("ORBIT_GRPC_PORT") or os.environ.get("PORT")
+        if not port:
+            return None
+        if port.isascii() and port.isdigit() and int(port):  # to load all settings takes longer than the check
+            return f"localhost:{port}"
+    from orbit_lite.node.settings.loading import load_config
+
+    config = load_config(environ=os.environ).config
+    host = "localhost" if config.bind in ("127.0.0.1", "0.0.0.0", "::") else config.bind  # noqa: S104  # it binds nothing
+    address = f"[{host}]:{config.port}" if ":" in host else f"{host}:{config.port}"
+    return address if config.port and f"http://{address}" != DEFAULT_ENDPOINT else None
 
 
 async def _health(service: str, *, watch: bool, endpoint: str, timeout: float, as_json: bool) -> int:

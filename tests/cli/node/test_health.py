@@ -5,11 +5,15 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from orbit_lite.cli._node.health import _FILES
 from orbit_lite.cli._node.quick import is_serving
+from orbit_lite.cli.main import main
+from orbit_lite.node.settings.loading import SEARCH_PATH
 
 Orbit = Callable[..., Any]
 
@@ -86,3 +90,19 @@ def test_a_watch_tells_changes_and_ends_with_3_when_the_node_is_gone(
     assert "Traceback" not in err
     while (status := orbit("health", "-e", own_node["url"], "--timeout", "2s").status) != 2:
         assert status in (3, 4), "on its way out"
+
+
+@pytest.mark.parametrize("source", ["PORT", "ORBIT_GRPC_PORT", "file", "--endpoint"])
+def test_the_port_is_found_as_serve_finds_it(node, source, monkeypatch, tmp_path, reserve_port):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("PORT", str(reserve_port()))  # all other sources come first
+    arguments = []
+    if source == "file":
+        assert tuple(map(Path, _FILES)) == SEARCH_PATH
+        SEARCH_PATH[0].parent.mkdir()
+        SEARCH_PATH[0].write_text(f"[protocols.grpc]\nport = {node['port']}\n", encoding="utf-8")
+    elif source == "--endpoint":
+        arguments = [source, node["url"]]
+    else:
+        monkeypatch.setenv(source, str(node["port"]))
+    assert main(["health", *arguments]) == 0
