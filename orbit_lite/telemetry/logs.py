@@ -31,6 +31,7 @@ from typing import Any, TextIO
 
 from orbit_lite._compat import old_calls
 from orbit_lite.errors import QUOTE_LIMIT, ConfigurationError, quote
+from orbit_lite.telemetry._secrets import REDACTED, redact_urls
 from orbit_lite.telemetry.tracing import present
 
 __all__ = [
@@ -56,7 +57,6 @@ _TRANSPORTS = ("grpclib", "h2", "hpack")
 
 #: Longest message or traceback in the output, in characters.
 _LONGEST = 16_384
-_REDACTED = "[redacted]"
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 
@@ -95,7 +95,7 @@ _NAME = r"(?:proxy-)?authorization|(?:set-)?cookie|[\w.-]{0,60}?(?:-bin|[-_]key|
 _SECRET_NAME = re.compile(_NAME, re.IGNORECASE)
 _SECRET = re.compile(
     rf"(?<![\w.-])(?P<name>{_NAME})(?P<between>[\"']?\s*[:=]\s*|[\"']\s*,\s*)"
-    r"(?:b?\"[^\"]*\"|b?'[^']*'|(?:bearer|basic|digest)\s+[^\s,;)}\]]+|[^\s,;)}\]]+)",
+    r"(?:\[redacted\]|b?\"[^\"]*\"|b?'[^']*'|(?:bearer|basic|digest)\s+[^\s,;)}\]]+|[^\s,;)}\]]+)",
     re.IGNORECASE,
 )
 _PEM = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", re.DOTALL)
@@ -103,11 +103,11 @@ _PEM = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIV
 
 def redact(text: str) -> str:
     """Return the text without private keys and without the values of authorization, cookie, …-bin, …-token, …-key and
-    passwords.
+    passwords, also in URLs.
 
     This is the last line of defence: messages should contain no secrets at all.
     """
-    return _SECRET.sub(rf"\g<name>\g<between>{_REDACTED}", _PEM.sub(_REDACTED, text))
+    return _SECRET.sub(rf"\g<name>\g<between>{REDACTED}", _PEM.sub(REDACTED, redact_urls(text)))
 
 
 # ---------------------------------------------------------------- parts of a line
@@ -144,7 +144,7 @@ def _fields(record: logging.LogRecord) -> Iterator[tuple[str, str | int | float 
         if value is None:
             continue
         if not _is_applications(record) and _SECRET_NAME.fullmatch(name):
-            yield quote(name), _REDACTED
+            yield quote(name), REDACTED
         elif isinstance(value, bool | int | float):
             yield quote(name), value
         else:

@@ -26,10 +26,12 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.telemetry._secrets import redact_record
 
 __all__ = ["failure_kind", "lease_over", "method_failed"]
 
 _log = logging.getLogger("orbit_lite.actors")
+_log.addFilter(redact_record)  # all errors of methods and steps go to this logger
 
 _NOT_AWAITABLE = re.compile(r"\b(int|NoneType)\b.* (in 'await' expression|be awaited)")
 #: The library's errors that tell a programmer what to change. Others may name hosts and files.

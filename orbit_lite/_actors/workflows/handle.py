@@ -43,6 +43,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference
+from orbit_lite.telemetry._secrets import redact_urls
 
 __all__ = ["RunStatus", "Target", "WorkflowRun", "failure_of", "start_id"]
 
@@ -274,7 +275,7 @@ class WorkflowRun(Generic[_Result]):
         """Return the run's status, such as "running" or "failed"."""
         view = await self._target.ask(Action.STATUS, self.id)
         status = RunStatus(view["status"])
-        status.problem = view["problem"]
+        status.problem = redact_urls(view["problem"])
         return status
 
     async def cancel(self) -> None:

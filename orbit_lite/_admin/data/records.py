@@ -23,6 +23,7 @@ from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCa
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN_DUE, SCHEDULE_DUE
 from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.logs import redact
 from orbit_proto.orbit import lite
 
 __all__ = ["OWN_TYPES", "RecordsAdministration"]
@@ -164,7 +165,7 @@ class RecordsAdministration:
 
 
 def _recorded(call: lite.RecordedCall) -> RecordedCall:
-    return RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, call.problem)
+    return RecordedCall(call_from_proto(call), call.at_ms or None, call.attempts, redact(call.problem))
 
 
 def _after(start: str) -> str:
