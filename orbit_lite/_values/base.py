@@ -55,13 +55,14 @@ class Run:
     is_checking: reading refuses what violates a constraint, unless it is among the `violations`; else it adds to them.
     is_read_back: the value is read only to see whether it comes back.
     is_new: it is a caller's JSON that is about to be saved, so no change of its class excuses a misfit.
+    keeps_notes: it is the result of a step, which has time zones and bounds as an argument has them.
     """
 
     stamp: str | None = None
     state: object = None
     upgraded: object = None
     as_saved: dict[int, tuple[object, str]] | None = None
-    is_checking = is_read_back = is_new = False
+    is_checking = is_read_back = is_new = keeps_notes = False
     doubts: tuple[str, ...] = ()
 
     def __init__(self, use: Use, is_verbatim: bool = False) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 from orbit_lite._values.base import RESULT, STATE, Converter, Run, misfit, placed
 from orbit_lite._values.defaults import is_self_contained
 from orbit_lite._values.notes import attach, detach, note_of, noted
-from orbit_lite._values.plain import Misfit, shown
+from orbit_lite._values.plain import Misfit, shown, without_numpy
 from orbit_lite._values.scalars import SCALARS
 from orbit_lite.errors import quote
 from orbit_lite.model.json import kind_of, parse_strictly, write_json
@@ -82,7 +82,11 @@ def of_array(
             written.sort(key=repr)  # so equal sets have equal texts
             if run.use is not STATE and items[0] is ANY and list in map(type, written):
                 raise Misfit("holds tuples; annotate them, as in set[tuple[int, int]]")
-        if cls is deque and run.use is not RESULT and (value.maxlen is not None or bound is not None):
+        if (
+            cls is deque
+            and (run.use is not RESULT or run.keeps_notes)
+            and (value.maxlen is not None or bound is not None)
+        ):
             return noted(written, {"class": "deque", "maxlen": value.maxlen}, run)
         return written if cls is usual or run.use is not STATE else noted(written, {"class": cls.__name__}, run)
 
@@ -287,6 +291,7 @@ def _dump_any(value: Any, run: Run) -> Any:
         written = (_ANY_MAP if isinstance(value, dict) else _ANY_ARRAY).dump(value, run)
         run.depth -= 1
         return written
+    value = without_numpy(value)
     for cls, (_, exactly) in SCALARS.items():
         if isinstance(value, cls):
             return exactly(value)

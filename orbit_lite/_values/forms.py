@@ -37,17 +37,21 @@ class Form:
         """Whether checking a value's type is enough to validate it."""
         return self.plain is not None and not self.plain.items
 
-    def dump(self, value: object, name: str, *, is_argument: bool = False) -> Json:
+    def dump(self, value: object, name: str, *, is_argument: bool = False, keeps_notes: bool = False) -> Json:
         """Return the value as JSON. Raises SerializationError, which begins with `name`, if it would not come back."""
         use, conversion = ARGUMENT if is_argument else RESULT, self.conversion
+        run = Run(use)
+        run.keeps_notes = keeps_notes
         try:
-            written: Json = conversion.dump(value, run := Run(use))
+            written: Json = conversion.dump(value, run)
             if conversion.has_hooks:
-                copy = conversion.dump(value, Run(use))  # a constructor may change what it is given
+                again = Run(use)
+                again.keeps_notes = keeps_notes
+                copy = conversion.dump(value, again)  # a constructor may change what it is given
                 reading = Run(use, is_verbatim=not is_argument)
                 reading.is_checking = reading.is_read_back = True
                 back = conversion.load(copy, reading)
-                if places := difference(written, conversion.dump(back, Run(use))):
+                if places := difference(written, conversion.dump(back, again)):
                     raise placed(Misfit("would be changed by its class when it is read"), places[0])
         except Exception as error:  # a value of another class may raise anything
             raise refused(name, error) from error

@@ -6,6 +6,7 @@ stays with it among the fields that a class does not know.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 from typing import Any
 
@@ -102,6 +103,7 @@ def difference(one: Any, other: Any) -> list[str]:
     elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other):
         pairs = list(zip(range(len(one)), one, other, strict=True))
     else:
-        return [] if one == other and note_of(one) == note_of(other) else [""]
+        is_equal = one == other or all(isinstance(part, float) and math.isnan(part) for part in (one, other))
+        return [] if is_equal and note_of(one) == note_of(other) else [""]
     places = [place_of((step,)) + place for step, *pair in pairs for place in difference(*pair)]
     return places or ([] if note_of(one) == note_of(other) else [""])

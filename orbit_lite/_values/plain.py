@@ -174,6 +174,12 @@ def name_of(annotation: object) -> str:
     return str(annotation).removeprefix("typing.")
 
 
+def without_numpy(value: Any) -> Any:
+    """Return Python's own number or bool for one of numpy, and any other value as it is."""
+    scalar: Any = getattr(sys.modules.get("numpy"), "generic", ())
+    return value.item() if isinstance(value, scalar) and value.dtype.kind in "biuf" else value
+
+
 def shown(value: object) -> str:
     """Return a short description of a value for an error message."""
     if isinstance(value, str):

@@ -60,7 +60,7 @@ def of_text(cls: type) -> Converter:
     def dump(value: Any, run: Run) -> Any:
         if not isinstance(value, passing) or (base is date and isinstance(value, datetime)):
             raise misfit(cls, value)
-        if has_clock and run.use is not RESULT and (note := _clock_note(value, run)):
+        if has_clock and (run.use is not RESULT or run.keeps_notes) and (note := _clock_note(value, run)):
             return noted(write(value), note, run)
         return write(value)
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from orbit_lite._files import make_directory, replacing
 from orbit_lite._system.files import sync, sync_directory, take_lock
+from orbit_lite._system.forks import close_private, keep_private
 from orbit_lite.errors import OrbitError
 from orbit_lite.raft import StoreFailed, StoreLocked
 
@@ -19,7 +20,7 @@ __all__ = ["Lock", "make_directory", "replacing", "sync", "sync_directory"]
 
 
 class Lock:
-    """An exclusive lock, held until `release` or the end of the process.
+    """An exclusive lock, held until `release` or the end of the process. A forked child does not hold it.
 
     It uses flock, not fcntl's record locks: those would let the same process in twice, and vanish when any descriptor
     of the file is closed.
@@ -29,6 +30,7 @@ class Lock:
         """Take the lock. is_writable: create its file if need be. Raises StoreLocked, StoreFailed."""
         with as_store_failure(path), ExitStack() as opened:
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY, 0o600)
+            keep_private(self._descriptor)
             opened.callback(self.release)
             try:
                 take_lock(self._descriptor)
@@ -38,7 +40,7 @@ class Lock:
             opened.pop_all()
 
     def release(self) -> None:
-        os.close(self._descriptor)
+        close_private(self._descriptor)
 
 
 @contextmanager

@@ -7,6 +7,7 @@ it has a scheduled call, the tick, at which it compares its holders with the row
 
 from __future__ import annotations
 
+import asyncio
 import json
 import math
 from collections import deque
@@ -44,6 +45,8 @@ _MAX_URGENT_CHECK_INTERVAL: Final = 60_000
 _MAX_CHECK_INTERVAL: Final = 3_600_000
 #: Milliseconds until a turn that has left work is continued, at least.
 _MIN_PAUSE: Final = 20
+#: Seconds before the actor of a holder that has halted is asked about it.
+_END_PATIENCE: Final = 0.2
 #: Waiting runs up to which their wait counts as short.
 _SHORT_DEPTH: Final = 100
 #: The same for a fast queue.
@@ -258,13 +261,26 @@ class QueueActor:
         """Compare a holder with its run's row, and make up for a lost call."""
         run = await self._saved_run(ticket, ticket.run)
         if run is None or not run.has_ticket(ticket):
-            self._batcher.notify(TicketEvent.END, ticket)
+            self._batcher.spawn(self._end_unless_kept(ticket))
         elif run.status is not RunState.QUEUED and not await self._is_orphan(ticket, run):
             if self._line.holders.is_starting(ticket.id):
                 self._batcher.notify(TicketEvent.BEGIN, ticket)
         elif ticket.id in self._line.holders and ticket.id not in self._granting:
             self._granting.add(ticket.id)
             self._batcher.spawn(self._grant(ticket))
+
+    async def _end_unless_kept(self, ticket: Ticket) -> None:
+        """Free the slot of a run that has halted, unless its actor answers that a thread of it still works."""
+        await asyncio.sleep(_END_PATIENCE)  # usually the run's own notification is on its way
+        if ticket.id not in self._line.holders or ticket.id in self._granting:
+            return
+        answer = None
+        self._granting.add(ticket.id)
+        with suppress(OrbitError):
+            answer = await self._batcher.invoke(actor_from_text(ticket.actor), WORKFLOW, ["grant", list(ticket)])
+        self._granting.discard(ticket.id)
+        if answer != TicketEvent.BEGIN:
+            self._batcher.notify(TicketEvent.END, ticket)
 
     async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
         """Return whether it is a claim whose run has halted, as on release 0.3.0. Another grant removes it."""

@@ -244,7 +244,7 @@ class StepRow(Row):
             *("data", "given_data", "values", "program", "uuids", "target", "hint"),
             *("branch", "task", "anchor", "after", "came", "by_structure"),
             *("is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp"),
-            *("holds_actors", "launches", "key_use"),
+            *("notes", "holds_actors", "launches", "key_use"),
         }
     )
     PARSERS: ClassVar = {
@@ -308,6 +308,8 @@ class StepRow(Row):
     spent: int = 0
     #: The `Form.stamp` of the result.
     stamp: str = ""
+    #: What the JSON of the result lacks; see `_values.step_results`.
+    notes: str = ""
     #: The run that the step has started. Releases up to 0.3.0 drop it once that has completed.
     child: ChildRun | None = None
     #: The retry of which the child has not been told yet.

@@ -57,6 +57,8 @@ _MAX_TRACEBACK_BYTES = 1 << 20
 _MOST_COUNTED = 10_000
 #: Milliseconds for which metrics and the page use a count.
 _RECOUNT = 15_000
+#: Seconds that a list waits for the node of a running run.
+_STATUS_TIMEOUT = 0.5
 
 
 class Runs(lite.RunsBase):
@@ -110,7 +112,18 @@ class Runs(lite.RunsBase):
         """Return a page; see ListRunsRequest. Raises OrbitError."""
         asked = FindRuns(actor_type, "", only, statuses, after, limit, run_id=run_id)
         found, cursor = await self._system._workflows.engine.lister.find(self._records, asked)
-        return lite.ListRunsResponse([_run(*one) for one in found], cursor)
+        return lite.ListRunsResponse(await asyncio.gather(*(self._as_of_now(*one) for one in found)), cursor)
+
+    async def _as_of_now(self, actor: AddressableReference, run: RunRow) -> lite.Run:
+        """Return a run as it is shown. Only its node knows whether a step waits for a thread, so that is asked."""
+        shown = _run(actor, run)
+        if run.status == "running" and not self._system._workflows.engine.batcher.is_held():
+            with suppress(OrbitError, TimeoutError):
+                async with asyncio.timeout(_STATUS_TIMEOUT):
+                    view: Any = await self._system.invoke(actor, f"{run.method}${Action.STATUS}", [run.id])
+                if view["status"] == "running":
+                    shown.problem = view["problem"]
+        return shown
 
     # ------------------------------------------------------------ one run
 
@@ -151,7 +164,9 @@ class Runs(lite.RunsBase):
         traceback = await saved_traceback(self._records, actor, run)
         run.trace = await saved_trace(self._records, actor, run)
         values = split_stamps(run.arguments)[0], run.result
-        return lite.GetRunResponse(_run(actor, run), *values, steps[::-1], earlier, traceback, run.trace_id)
+        return lite.GetRunResponse(
+            await self._as_of_now(actor, run), *values, steps[::-1], earlier, traceback, run.trace_id
+        )
 
     async def change_run(self, change_run_request: lite.ChangeRunRequest) -> lite.ChangeRunResponse:
         """Cancel an open run, or resume one that has a problem. Raises OrbitError."""

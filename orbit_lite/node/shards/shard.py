@@ -9,6 +9,7 @@ import logging
 import math
 import os
 import shutil
+import signal
 import socket
 import sys
 import threading
@@ -20,6 +21,7 @@ from typing import Final, cast
 from orbit_lite import __version__
 from orbit_lite._admin.stalls.watchdog import Watchdog
 from orbit_lite._admin.status.diagnosis import send_stall
+from orbit_lite._system.signals import HANG_UP, TERMINATE, handling
 from orbit_lite.actors import ActorRegistry
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId, TransactionView
@@ -282,6 +284,7 @@ def run_process(parent: int, control: int, unix: int, tcp: int) -> None:
 
     watcher = threading.Thread(target=watch, name="parent watch", daemon=True)
     watcher.start()
-    run(control, unix, tcp)
+    with handling((*TERMINATE, *HANG_UP, signal.SIGINT), lambda *_: None):  # unlike those of its boot, forks lose these
+        run(control, unix, tcp)
     if os.getppid() != parent:
         watcher.join()

@@ -59,6 +59,6 @@ class Halting:
         if run.ticket is None:
             return
         if is_durable:
-            self._queueing.free_slot(run.ticket)
+            self._queueing.reports.end(run.ticket)
         else:
             self._queueing.reports.add(run.ticket)

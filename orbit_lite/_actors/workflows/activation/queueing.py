@@ -1,7 +1,8 @@
 """A run's side of its queue: its tickets, and those of the claims that stand for its calls.
 
 A run's row alone says whether the run holds a slot, and the queue reads the rows of its holders. So no way to end a run
-can leak a slot. `control.dequeuing` begins a run that has got its slot.
+can leak a slot. Only a thread that outlives its step keeps the slot for longer; see `Reports.end`.
+`control.dequeuing` begins a run that has got its slot.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ from typing import Final, cast
 
 from orbit_lite._actors.queues.declaring import place_of, queue_of
 from orbit_lite._actors.queues.listing import holds_slot, is_paused
-from orbit_lite._actors.queues.messages import TicketEvent
 from orbit_lite._actors.runs.links import Parent, Placement, Ticket
 from orbit_lite._actors.runs.rows import CANCEL, RunRow, Signal
 from orbit_lite._actors.runs.states import UNDER_WAY, RunEvent, RunState
@@ -133,10 +133,6 @@ class Queueing:
             run.advance(RunEvent.DEQUEUE)
         run.ticket = ticket._replace(id="")
         self._host.rows.save(run)
-
-    def free_slot(self, ticket: Ticket) -> None:
-        """Tell the queue of a run whose pause or end is durable. This needs no turn."""
-        self._host.engine.batcher.notify(TicketEvent.END, ticket)
 
     async def requeue_if_lost(self, run: RunRow) -> bool:
         """Queue a run that wakes without its slot, as after a restore. Return whether the run must wait."""

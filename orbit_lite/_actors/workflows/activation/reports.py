@@ -6,6 +6,7 @@ reads the saved rows, and sends what they say. That keeps the actor's runs in or
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping
 from contextvars import Context
 from dataclasses import dataclass
@@ -19,6 +20,7 @@ from orbit_lite._actors.queues.messages import TicketEvent, Wait
 from orbit_lite._actors.runs.links import CLAIM, Ticket
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import RunState
+from orbit_lite._actors.threads import Job
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._values.methods import Method
@@ -57,6 +59,9 @@ class Reports:
         self._host = host
         self._open: dict[Ticket, _Report] = {}
         host.open_work.append(self._open)
+        #: The ids of the tickets that keep their slots only for the threads of their steps.
+        self.kept: set[str] = set()
+        host.open_work.append(self.kept)
 
     def __len__(self) -> int:
         return len(self._open)
@@ -80,6 +85,26 @@ class Reports:
         if ticket in self._open:
             self._open[ticket].has_begun = True
 
+    def threads_of(self, ticket: Ticket) -> list[Job]:
+        """Return the functions that still work in a ticket's slot."""
+        return self._host.cell.shared.threads.of_steps(lambda step: ticket.id in step.tickets) if ticket.id else []
+
+    def end(self, ticket: Ticket) -> None:
+        """Free the slot of a ticket that its run no longer has, once its threads have ended or are given up."""
+        batcher = self._host.engine.batcher
+        jobs = self.threads_of(ticket)
+        if not jobs:
+            batcher.notify(TicketEvent.END, ticket)
+        elif ticket.id not in self.kept:
+            self.kept.add(ticket.id)
+            batcher.spawn(self._end_after(ticket, jobs))
+
+    async def _end_after(self, ticket: Ticket, jobs: list[Job]) -> None:
+        await asyncio.wait([job.released for job in jobs])
+        self.kept.remove(ticket.id)
+        self.end(ticket)
+        self._host.deactivate_if_unused()
+
     async def _send_all(self) -> None:
         begins_soon = False
         try:
@@ -101,7 +126,7 @@ class Reports:
         answers = {}
         for ticket, run in (await self._saved_runs(batch)).items():
             if run is None or not run.has_ticket(ticket):
-                host.engine.batcher.notify(TicketEvent.END, ticket)
+                self.end(ticket)
             elif run.status is RunState.QUEUED:
                 answers[ticket] = host.engine.batcher.notify(TicketEvent.ENTER, ticket), workflow_of(host, run)
 

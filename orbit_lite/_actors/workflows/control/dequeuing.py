@@ -22,6 +22,8 @@ class Dequeuing:
 
     async def take_slot(self, granted: Ticket) -> TicketEvent | None:
         """Begin the run of a ticket. Return what its queue must learn; None if the run has no such ticket."""
+        if self._queueing.reports.threads_of(granted):
+            return TicketEvent.BEGIN
         run = await self._host.rows.run_to_change(granted.run)
         if run is None or run.ticket is None or not run.ticket.is_same_stay(granted):
             return None

@@ -113,6 +113,8 @@ class Workflows:
         if self.engine.effects.has(cell):
             return True
         runs = runs_in(cell)
+        if runs is not None and runs.services.queueing.reports.kept:
+            return True
         return runs is not None and any(execution.has_attempts for execution in runs.executions.by_run.values())
 
     def is_awaited(self, cell: Cell) -> bool:

@@ -153,8 +153,7 @@ class Operations:
             return {**run.view(), "problem": await services.queueing.problem(run)}
         execution = self._executions.by_run.get(run.id)
         if run.status is RunState.RUNNING and execution is not None:
-            problems = (attempt.problem for attempt in list(execution.under_way))
-            run.problem = next(filter(None, problems), run.problem)
+            run.problem = execution.problem or run.problem
         elif run.waits_for_children and problem_of_waiting(run) is not Problem.RETRYING_STEP:
             reports = await check_children(self._host, services.queueing, run.children)
             run.problem = next((report.problem for report in reports if report.problem), "")

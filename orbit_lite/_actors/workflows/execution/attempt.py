@@ -41,8 +41,9 @@ from orbit_lite._actors.workflows.guards import current_workflow
 from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
 from orbit_lite._actors.workflows.replay.requests import Request, Step
-from orbit_lite._actors.workflows.replay.sizes import text_of
+from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite._actors.workflows.step_waits import StepWaits
+from orbit_lite._values.step_results import write_step_result
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import SerializationError, TimeoutError, has_met_outage, quote
 from orbit_lite.model import Attempt
@@ -227,9 +228,7 @@ class StepAttempt(ABC):
 
     async def _wait_for_late_threads(self) -> bool:
         """Keep the cleanup of a cancelled run from overtaking its steps' threads. Return whether the step may begin."""
-        uid = self._ledger.run.uid
-        threads = self._host.cell.shared.threads.of_steps(lambda step: step.run == uid)
-        self._late_threads = [job for job in threads if job.is_abandoned]
+        self._late_threads = await self._progress.late_threads()
         if not self._late_threads:
             return True
         await asyncio.wait([job.released for job in self._late_threads])
@@ -263,7 +262,11 @@ class StepAttempt(ABC):
     def _text_of(self, result: object) -> str:
         request = self.request
         try:
-            return text_of(result, request.form, request.result_name)
+            name = request.result_name
+            text = write_step_result(result, request.form, name)
+            if "\n" in text and not self._host.engine.has_delays():  # release 0.4.0 would replay it without its notes
+                return text_of(result, request.form, name)
+            return check_size(text, name)
         except SerializationError as error:
             advice = "" if request.form else "; annotate what its function returns, or return JSON values"
             raise _Unsaved(error.message + advice) from error

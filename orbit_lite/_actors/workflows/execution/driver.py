@@ -13,6 +13,7 @@ The loop in `Driver.drive` does the first of these that applies:
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextvars import Context
 from heapq import heappop
@@ -116,6 +117,8 @@ class Driver:
             if run.id in self._stops.pending:
                 await notifications.wait()
                 continue
+            if replay.is_cancelled and await self._hold_new_children():
+                continue
 
             if ledger.unsaved and not notifications.unread and not ledger.line and run.status is _RUNNING:
                 await host.save(self._write_rows)
@@ -148,6 +151,13 @@ class Driver:
             elif not await self._wait_on_disk(due):
                 break
         return False
+
+    async def _hold_new_children(self) -> bool:
+        """Let the children that clean up wait for late threads, as steps do. Return whether they have waited."""
+        jobs = await self.progress.late_threads() if any(map(_is_new_child, self._ledger.unsaved)) else []
+        if jobs:
+            await asyncio.wait([job.released for job in jobs])
+        return bool(jobs)
 
     def _write_rows(self) -> None:
         if CANCEL not in self._notifications.unread:  # it may have come meanwhile, and then no child must start
@@ -192,6 +202,7 @@ class Driver:
         finally:
             del self._under_way[attempt]
         attempt.report()
+        self._host.engine.suspects.clear(self._tasks)
         self._tasks.attempts.pop(request, None)
         self._notifications.notify()
 

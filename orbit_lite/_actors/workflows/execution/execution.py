@@ -39,6 +39,8 @@ from orbit_lite.errors import InvocationFailed, OrbitError
 
 #: Executions in a row that may be lost without a new step. Then the run pauses: it may be what ends the nodes.
 _MAX_LOSSES: Final = 10
+#: If a run is lost again after so many, it is a suspect; see `activation.suspects`.
+_SUSPECT_LOSSES: Final = 2
 #: Receipts whose rows surely fit into one turn.
 _MAX_RECEIPTS_PER_TURN: Final = 8
 
@@ -128,6 +130,13 @@ class Execution:
         return self.run is not None and self.run.status is not RunState.RUNNING
 
     @property
+    def problem(self) -> str:
+        """What the run or one of its steps waits for in memory, if anything."""
+        if self._host.engine.suspects.must_wait(self.tasks):
+            return "it was lost with its node several times, and waits while other such runs go on one at a time"
+        return next(filter(None, (attempt.problem for attempt in list(self.under_way))), "")
+
+    @property
     def has_attempts(self) -> bool:
         """Whether a step runs now, or is not saved yet."""
         if self._driver is None:
@@ -172,7 +181,8 @@ class Execution:
                 self.run = host.rows.accepted_run(self._run_id)
             if self.run is None:
                 while await host.turn(partial(self._load, rows), is_durable=self._origin is Origin.LOST):
-                    pass
+                    if not await self._wait_among_suspects():
+                        break
             run = self.run
             if run is not None:
                 ending = Ending(host, self._services.halting, run, self._leave)
@@ -186,6 +196,7 @@ class Execution:
             self.tasks.fail()
             raise
         finally:
+            host.engine.suspects.leave(self.tasks)
             in_flight.remove(presence)
             self.tasks.stop()
         host.deactivate_if_unused()
@@ -210,13 +221,38 @@ class Execution:
                 self._leave()
                 return False
             await accept_if_cancelled(host, run, rows)
-        self.run = run
         if self._origin is Origin.LOST and not self._is_loss_explained():
             next_number = _next_number(run, rows)
+            if await self._is_behind_suspect(run, next_number):  # it does not run, so the next crash is not its loss
+                return True
             run.losses = run.losses + 1 if run.lost_at == next_number else 1
             run.lost_at = next_number
             host.rows.save(run)
+        self.run = run
         return False
+
+    async def _is_behind_suspect(self, run: RunRow, next_number: int) -> bool:
+        suspects = self._host.engine.suspects
+        if run.losses < _SUSPECT_LOSSES or run.lost_at != next_number:
+            return False
+        if await self._host.rows.first_signal(run, CANCEL) is not None:
+            suspects.leave(self.tasks)
+            return False
+        suspects.enter(self.tasks, self.notifications.notify)
+        if not suspects.must_wait(self.tasks):
+            return False
+        self.notifications.unread.pop(CANCEL, None)
+        return True
+
+    async def _wait_among_suspects(self) -> bool:
+        """Wait for the run's turn or its cancellation, if it is a suspect. Return False if the node drains first."""
+        engine = self._host.engine
+        while engine.suspects.must_wait(self.tasks) and CANCEL not in self.notifications.unread:
+            if engine.is_draining:
+                return False
+            await self.notifications.wait()
+        self.notifications.unread[CANCEL] = None
+        return True
 
     async def _is_elsewhere(self, run: RunRow) -> bool:
         """Return whether a stranger executes the run. Its recovery tells that node of what has come for the run."""

@@ -121,7 +121,7 @@ class _ClusterAttempt(StepAttempt):
 
     def _result_row(self, result: str) -> StepRow:
         row = self._outcome(StepEvent.COMPLETE)
-        row.result = result
+        row.result, _, row.notes = result.partition("\n")
         return row
 
     async def _after_commit(self) -> None:

@@ -191,7 +191,7 @@ class Ledger:
         else:
             outcome = self.row_for(step, _COMPLETE)
         outcome.attempts = earlier.attempts + 1
-        outcome.result = result
+        outcome.result, _, outcome.notes = result.partition("\n")
         outcome.stamp = "" if step.form is None else step.form.stamp()
         step.outcome = outcome
         self.unsaved.append(step)
@@ -251,7 +251,7 @@ class Ledger:
             if request.kind is StepKind.CHILD:
                 size += 4 * len(request.child.arguments)
             elif request.outcome is not None:
-                size += 4 * len(request.outcome.result)
+                size += 4 * (len(request.outcome.result) + len(request.outcome.notes))
             if count and size > _MAX_BYTES_PER_TURN:
                 return count
         return len(self.unsaved)

@@ -33,6 +33,7 @@ from typing import Final
 
 from orbit_lite._actors.runs.rows import StepRow
 from orbit_lite._actors.runs.states import StepKind, StepState
+from orbit_lite._actors.threads import Job
 from orbit_lite._actors.workflows.activation.services import Services
 from orbit_lite._actors.workflows.execution.ending import Ending
 from orbit_lite._actors.workflows.execution.ledger import Ledger
@@ -142,6 +143,13 @@ class Progress:
         """Cancel the attempt at a step, unless it may have taken effect in the cluster."""
         if request not in self.ledger.line:
             self.tasks.cancel_attempt(request)
+
+    async def late_threads(self) -> list[Job]:
+        """Return the functions that have outlived their steps, and whose grace lasts."""
+        jobs = self._host.cell.shared.threads.of_steps(lambda step: step.run == self.ledger.run.uid)
+        if jobs:
+            await asyncio.sleep(0)  # the attempts that were just cancelled abandon their jobs
+        return [job for job in jobs if job.is_abandoned]
 
     # ------------------------------------------------------------ the commit of a step's transaction
 

@@ -158,7 +158,7 @@ def _read_old(saved: _Saved, row: StepRow, reader: Reader) -> BaseException:
     error = read_exception(json.dumps(saved), [Exception]) or Exception(row.problem)
     if exception_name(row) != type(error).__name__:
         object.__setattr__(error, "args", (row.problem,))
-    return error
+    return error if _is_printable(error) else _with_text(error, row.problem.partition(": ")[2])
 
 
 def _read(saved: _Saved, reader: Reader) -> BaseException:
@@ -183,7 +183,7 @@ def _read(saved: _Saved, reader: Reader) -> BaseException:
         vars(error)["__notes__"] = more["notes"]
 
     has_unsaved_values = any(isinstance(part, dict) for part in more["parts"].values())
-    if not _text_of(error).startswith(text) and has_unsaved_values:
+    if not _is_printable(error) or (has_unsaved_values and not _text_of(error).startswith(text)):
         return _with_text(error, text)
     return error
 
@@ -205,6 +205,15 @@ def _restore_part(error: BaseException, class_name: str, key: str, part: _Part, 
         object.__setattr__(error, "args", (*error.args[:index], value, *error.args[index + 1 :]))
 
 
+def _is_printable(error: BaseException) -> bool:
+    """Return whether its class can make texts from the saved values, in which a named tuple has become a tuple."""
+    with suppress(Exception):
+        str(error)
+        repr(error)
+        return True
+    return False
+
+
 def _with_text(error: BaseException, text: str) -> BaseException:
     """Return a copy of an exception that cannot make its text without the values that were not saved."""
     base: type = error.__class__
@@ -219,4 +228,13 @@ def _with_text(error: BaseException, text: str) -> BaseException:
 
 @cache
 def _subclass_with_text(cls: type) -> type[BaseException]:
-    return type(cls.__name__, (cls,), {"__str__": lambda self: vars(self).get("__text__", "")})
+    def text(error: BaseException) -> str:
+        return str(vars(error).get("__text__", ""))
+
+    def representation(error: Any) -> str:
+        with suppress(Exception):
+            return super(subclass, error).__repr__()
+        return f"{cls.__name__}({text(error)!r})"
+
+    subclass: type[BaseException] = type(cls.__name__, (cls,), {"__str__": text, "__repr__": representation})
+    return subclass

@@ -21,8 +21,8 @@ from orbit_lite._actors.workflows.replay.mismatches import Mismatch
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._actors.workflows.replay.tasks.onsets import Onsets
 from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
-from orbit_lite._values.arguments import parse_result
 from orbit_lite._values.changes.stamps import INPUT
+from orbit_lite._values.step_results import read_step_result
 from orbit_lite.errors import OrbitError
 
 #: The last failures of steps whose original exceptions are kept for the log.
@@ -122,9 +122,8 @@ class Results:
         value = None
         try:
             if row.result:
-                value = parse_result(row.result)
-                if request.form is not None:
-                    value = request.form.load(value, request.result_name, stamp=row.stamp or self._run.assumed)
+                stamp = row.stamp or self._run.assumed
+                value = read_step_result(row.result, row.notes, request.form, request.result_name, stamp)
         except OrbitError as error:
             if row.stamp != INPUT:
                 return Mismatch(error.message)

@@ -1,0 +1,54 @@
+"""Lets the runs that may have ended their nodes go on one at a time, so that only the guilty run is lost again."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from contextvars import Context
+from typing import Final
+
+#: Seconds after which a suspect that has ended neither its step nor its node lets the next suspect begin.
+_LONGEST_TURN: Final = 600.0
+#: Seconds for the commit of a step's outcome. A run that ends or waits leaves sooner.
+_TIME_TO_SAVE: Final = 1.0
+
+
+class Suspects:
+    """The line of suspected executions in one actor system. The first has its turn."""
+
+    def __init__(self) -> None:
+        self._line: OrderedDict[object, Callable[[], None]] = OrderedDict()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def enter(self, suspect: object, on_turn: Callable[[], None]) -> None:
+        """Put a suspect in line, unless it is there. `leave` must follow."""
+        self._line[suspect] = on_turn
+        if self._timer is None:
+            self._begin_turn()
+
+    def must_wait(self, suspect: object) -> bool:
+        """Return whether it is in line behind another suspect."""
+        return suspect in self._line and next(iter(self._line)) is not suspect
+
+    def clear(self, suspect: object) -> None:
+        """End a suspect's turn soon, because a step of it has ended. If the next is guilty, that step must be saved."""
+        if suspect in self._line:
+            asyncio.get_running_loop().call_later(_TIME_TO_SAVE, self.leave, suspect, context=Context())
+
+    def leave(self, suspect: object) -> None:
+        """Take a suspect out of line, if it is there."""
+        if suspect not in self._line:
+            return
+        had_turn = not self.must_wait(suspect)
+        del self._line[suspect]
+        if had_turn and self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+            if self._line:
+                self._begin_turn()
+
+    def _begin_turn(self) -> None:
+        suspect, on_turn = next(iter(self._line.items()))
+        self._timer = asyncio.get_running_loop().call_later(_LONGEST_TURN, self.leave, suspect, context=Context())
+        on_turn()

@@ -1,0 +1,80 @@
+"""The result of a step: the JSON of any result, and beside it the notes for what that JSON lacks.
+
+Only the step's own workflow reads it, so it can keep more than a reply: time zones, and the floats that JSON has no
+number for. Those stand in the JSON as the texts "nan", "inf" and "-inf".
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any, Final
+
+from orbit_lite._values.arguments import MAX_DEPTH, parse_result, render_json
+from orbit_lite._values.base import RESULT, Run, refused
+from orbit_lite._values.forms import Form
+from orbit_lite._values.notes import attach, detach, note_of, noted
+from orbit_lite._values.plain import Misfit, without_numpy
+from orbit_lite.errors import SerializationError
+from orbit_lite.model.json import parse_strictly, write_json
+
+_FLOAT: Final = {"float": True}
+
+
+def write_step_result(value: object, form: Form | None, name: str) -> str:
+    """Return a line with the JSON, and a line with the notes if there are any. Raises SerializationError."""
+    written = value if form is None else form.dump(value, name, keeps_notes=True)
+    try:
+        text = render_json(written, name)
+    except SerializationError:
+        written = _floats_as_texts(written, name, MAX_DEPTH)
+        text = render_json(written, name)
+    else:
+        if not note_of(written):
+            return text
+    return f"{text}\n{write_json(detach(written))}"
+
+
+def _floats_as_texts(value: Any, name: str, depth: int) -> Any:
+    """Return a copy, with its notes."""
+    value = without_numpy(value)
+    if isinstance(value, float) and not math.isfinite(value):
+        return noted(float.__repr__(value), _FLOAT, Run(RESULT))
+    if not isinstance(value, (dict, list, tuple)):
+        return value
+    if not depth:
+        raise SerializationError(f"{name}: nested more than {MAX_DEPTH} levels deep, or within itself")
+    copy: object
+    if isinstance(value, dict):
+        copy = {key: _floats_as_texts(item, name, depth - 1) for key, item in value.items()}
+    else:
+        copy = [_floats_as_texts(item, name, depth - 1) for item in value]
+    return noted(copy, note_of(value), Run(RESULT)) if note_of(value) else copy
+
+
+def read_step_result(text: str, notes: str, form: Form | None, name: str, stamp: str) -> Any:
+    """Undo `write_step_result`, given its two lines. Raises SerializationError."""
+    value = parse_result(text)
+    if not notes:
+        return value if form is None else form.load(value, name, stamp=stamp)
+    groups = parse_strictly(notes)
+    value = _with_floats(value, [path for note, paths in groups if note == _FLOAT for path in paths])
+    if form is None:
+        return value
+    if form.plain is None:
+        others = [[note, paths] for note, paths in groups if note != _FLOAT]
+        return form.load(attach(value, others, Run(RESULT)), name, stamp=stamp)
+    try:
+        return form.plain.check(value)
+    except Misfit as error:
+        raise refused(name, error) from error
+
+
+def _with_floats(value: Any, paths: list[list[str | int]]) -> Any:
+    holder = [value]
+    for path in paths:
+        *outer, last = 0, *path
+        parent: Any = holder
+        for step in outer:
+            parent = parent[step]
+        parent[last] = float(parent[last])
+    return holder[0]
