@@ -127,6 +127,8 @@ class Draft:
 
 def read_entry(data: bytes) -> Entry:
     """Read an entry of any version. Raises ParseError or SerializationError, also for one of a later release."""
+    if not data:  # each start has this question for a version, which need not compile the decoder of old entries
+        return Entry("", 0, 0, 1, [], (), (), (), (), None)
     if not data.startswith(_FIRST_BYTES):
         return _read_old(data)
     read = BytesIO(data).read

@@ -342,24 +342,25 @@ class Journal:
         if (name := actor_to_text(actor)) not in self._early and name not in self._held:
             self._early[name] = self._ask("claims", _encoded(name))
 
-    def _new_life(self, name: str) -> Life | None:
-        """Return the life of an early claim that is decided, still the latest one, and all that its record holds."""
+    def _early_life(self, name: str) -> Life | None:
+        """Return the life of an early claim that is decided, and still the latest one."""
         if (early := self._early.get(name)) is not None and early.done() and isinstance(self._store, RecordsMachine):
             with suppress(OrbitError):
-                if (life := self._store.life(name, early.result())) is not None and not life.version:
-                    return life
+                return self._store.life(name, early.result())
         return None
 
     def _take_claim(self, actor: AddressableReference) -> Life | None:
-        """Return what `claim` would for a new actor, if there is nothing to wait for."""
-        if (life := self._new_life(name := actor_to_text(actor))) is not None:
-            del self._early[name]
-            self._claimed += 1
+        """Return what `claim` would, if there is nothing to wait for."""
+        life = self._early_life(name := actor_to_text(actor))
+        if life is None or prepared_state(life.state) is not None:
+            return None
+        del self._early[name]
+        self._claimed += 1
         return life
 
     def _drop_claim(self, actor: AddressableReference) -> None:
         """Give up the actor's early claim, if it has one. Delete a record that holds only that claim."""
-        if (life := self._new_life(name := actor_to_text(actor))) is not None:
+        if (life := self._early_life(name := actor_to_text(actor))) is not None and not life.version:
             self.commit(ChangeSet((Change(actor, life.epoch, 0, 1),)))
         self._early.pop(name, None)
 

@@ -270,6 +270,8 @@ def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
     """
     if value is None or (type(value) is int and _LOW < value < _HIGH) or isinstance(value, bool):
         return value
+    if type(value) is str and value.isascii():
+        return value
     if isinstance(value, str):
         _check_text(value, name)
         return str.__str__(value)  # JSON keeps only the text of a subclass, such as an enum

@@ -28,6 +28,8 @@ _READ_ONLY = "__orbit_read_only__"
 TAKES_KEYWORDS = "__orbit_takes_keywords__"
 #: How many valid combinations of argument types each method caches.
 _REMEMBERED = 64
+#: A value with a note has a subclass of these.
+_WITHOUT_NOTE = frozenset({str, int, float, bool, type(None)})
 #: The instructions at which a coroutine may suspend.
 _WAITS = frozenset(code for name, code in dis.opmap.items() if "YIELD" in name or "AWAIT" in name)
 
@@ -147,6 +149,8 @@ class Method:
 
         Raises InvocationFailed (INVALID_ARGUMENT, not executed) if the count is wrong or an argument does not fit.
         """
+        if not stamps and tuple(map(type, args)) in self.fitting and _WITHOUT_NOTE.issuperset(map(type, args)):
+            return tuple(args)
         if not self.least <= len(args) <= self.most:
             takes = str(self.least) if self.least == self.most else f"{self.least} to {self.most:g}"
             if self.most == float("inf"):

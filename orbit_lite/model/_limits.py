@@ -70,9 +70,9 @@ def outcome_problem(result: str) -> str:
 
 def schedule_problem(calls: int, size: int) -> str:
     """Return why an actor cannot schedule so many calls with so many bytes of arguments at once, or an empty text."""
-    return _past(calls, MOST_SCHEDULED, "calls scheduled at once") or _past(
-        size, LARGEST_SCHEDULED, "bytes of arguments in calls scheduled at once"
-    )
+    if calls > MOST_SCHEDULED:
+        return _past(calls, MOST_SCHEDULED, "calls scheduled at once")
+    return _past(size, LARGEST_SCHEDULED, "bytes of arguments in calls scheduled at once")
 
 
 def rows_problem(rows: int, size: int) -> str:

@@ -129,7 +129,7 @@ class Lifecycle:
             self._close(_leaving())
 
     def _claimed(self) -> Life | None:
-        """Return the claim of a new actor that came with its home, unless the actor has to wait for its indexes."""
+        """Return the claim that came with the actor's home, unless the actor has to wait for its indexes."""
         if self.is_outdated or self._shared.hooks.index_keys(self._type.name, None) is not None:
             return None
         return self._shared.ownership.take_claim(self._cell.reference)
@@ -346,9 +346,12 @@ class Lifecycle:
         elif not self._is_permanent:
             self._shared.places.idle[self._cell] = None
 
-    def retire(self) -> asyncio.Task[None] | None:
-        """Deactivate the actor if it is idle. Return the task to wait for; None: done already, or not idle."""
-        return self._wind_up() if self._mailbox.retire() else None
+    def retire(self, *, has_no_work: bool = False) -> asyncio.Task[None] | None:
+        """Deactivate the actor if it is idle. Return the task to wait for; None: done already, or not idle.
+
+        has_no_work: no feature has work under way that must end first. Then it may need no task.
+        """
+        return self._wind_up(has_no_work=has_no_work) if self._mailbox.retire() else None
 
     def begin_anew(self) -> None:
         """End the activation after its last call. Waiting calls begin the next one."""
@@ -356,11 +359,18 @@ class Lifecycle:
         self._mailbox.restart()
         self._wind_up()
 
-    def _wind_up(self) -> asyncio.Task[None] | None:
+    def _wind_up(self, *, has_no_work: bool = False) -> asyncio.Task[None] | None:
         self._shared.places.idle.pop(self._cell, None)
-        if self._cell.durable is not None:
-            self._cell.durable.turns.close()
-        if (self._type.deactivates or self._cell.durable is not None) and self._fate is not Fate.DROPPED:
+        durable = self._cell.durable
+        if durable is not None:
+            durable.turns.close()
+        if self._fate is Fate.DROPPED:
+            needs_task = False
+        elif self._type.deactivates or durable is None:
+            needs_task = self._type.deactivates
+        else:
+            needs_task = not (has_no_work and durable.save_leftovers())
+        if needs_task:
             self._deactivation = self._shared.spawn(self._deactivate(), f"deactivate {self._cell.reference}")
             # Not in the coroutine: a task that is cancelled before its first step never enters it.
             self._deactivation.add_done_callback(lambda _: self._deactivated())

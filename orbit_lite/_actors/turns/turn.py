@@ -253,13 +253,18 @@ class DurableTurn:
             self.turns.background.restore()
         return error
 
+    def save_leftovers(self) -> bool:
+        """Commit what tasks have left. Return whether `deactivate` would have nothing else to do, or to wait for."""
+        self._state.codec.drop_snapshot()
+        self.turns.background.save()
+        return self.turns.commits.last is None and self._activation.version > 0
+
     async def deactivate(self, call: ActorCall, *, has_hook: bool) -> None:
         """Commit what tasks have left, run the actor's last hook if it has one, and wait until all is durable."""
         turns = self.turns
         activation = self._activation
         try:
-            self._state.codec.drop_snapshot()
-            turns.background.save()
+            self.save_leftovers()
             if has_hook:
                 await self.run(call, None, turns.host.instance.on_deactivate())
             if turns.commits.is_alive and not activation.version:

@@ -120,6 +120,10 @@ Change: TypeAlias = NodeChange | NodeFull | PlacementChange | Resync
 class DirectoryMachine:
     """The StateMachine of the directory. index: the last applied command's index. now_ms: the cluster's clock."""
 
+    #: Live views of the registered nodes, and of the actors that have a home.
+    nodes: Mapping[NodeId, NodeRecord]
+    actors: Mapping[AddressableReference, ActorPlacement]
+
     def __init__(self, *, max_nodes: int = MAX_NODES, max_actors: int = MAX_ACTORS) -> None:
         """max_nodes, max_actors: must be the same on all nodes."""
         self._max_nodes = max_nodes
@@ -132,20 +136,12 @@ class DirectoryMachine:
         self._is_restored = False  # and no node has registered since
         self._nodes: dict[NodeId, NodeRecord] = {}
         self._actors: dict[AddressableReference, ActorPlacement] = {}
+        self.nodes = MappingProxyType(self._nodes)
+        self.actors = MappingProxyType(self._actors)
         self._on_node: dict[NodeId, set[AddressableReference]] = {}
         self._hosts: dict[str, tuple[NodeId, ...]] = {}
 
     # ------------------------------------------------------------ what is asked
-
-    @property
-    def nodes(self) -> Mapping[NodeId, NodeRecord]:
-        """The registered nodes, a live view."""
-        return MappingProxyType(self._nodes)
-
-    @property
-    def actors(self) -> Mapping[AddressableReference, ActorPlacement]:
-        """The actors that have a home, a live view."""
-        return MappingProxyType(self._actors)
 
     def age_of(self, record: NodeRecord) -> int:
         """Return the milliseconds since the node registered or renewed its lease, by the cluster's clock."""

@@ -220,7 +220,7 @@ class RunHost(RunWriter):
         if self.is_closed or any(self.open_work) or cell.lifecycle.is_observed:
             return
         if cell.calls <= cell.system_calls and cell in cell.shared.places.idle and cell.may_run():
-            cell.lifecycle.retire()
+            cell.lifecycle.retire(has_no_work=True)
 
     def hand_over(self, run_id: str) -> None:
         """Have a run woken at once, wherever the actor lives next. The actor's last commit saves that."""
