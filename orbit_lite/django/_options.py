@@ -39,7 +39,7 @@ class Options:
             raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error.message}") from error
 
 
-def _check(queues: Collection[str], options: Mapping[str, Any]) -> None:
+def _check(queues: Collection[object], options: Mapping[str, Any]) -> None:
     if not queues:
         raise ConfigurationError("QUEUES is empty: name each queue, so that the nodes know it")
     for name in queues:

@@ -41,7 +41,8 @@ def test_a_type_checker_finds_the_wrong_launches_and_no_others(checker, tmp_path
     command = [sys.executable, "-m", checker, *options, *programs]
     output = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True).stdout
     if checker == "mypy":
-        found = {(error["file"], error["line"]) for error in map(json.loads, output.splitlines())}
+        errors = [error for error in map(json.loads, output.splitlines()) if error["severity"] == "error"]
+        found = {(error["file"], error["line"]) for error in errors}
     else:
         errors = json.loads(output)["generalDiagnostics"]
         found = {(Path(error["file"]).name, error["range"]["start"]["line"] + 1) for error in errors}

@@ -42,8 +42,6 @@ class Engine:
         self.is_upgraded: Callable[[], bool] = lambda: True
         #: Whether all members know delayed runs, which release 0.4.0 does not.
         self.has_delays: Callable[[], bool] = lambda: True
-        #: How the worker process of a job reaches this node, if it has a port. Only `_jobs` looks into the result.
-        self.address: Callable[[], object] = lambda: None
 
         self.system = system
         self.declared = declared
