@@ -26,6 +26,7 @@ from benchmarks.actors.queued_jobs import queued_jobs
 from benchmarks.actors.queues import queues
 from benchmarks.actors.rows import rows
 from benchmarks.actors.shards import shards
+from benchmarks.actors.steps import steps
 from benchmarks.actors.tasks import tasks
 from benchmarks.actors.workflows import runs, workflows
 from benchmarks.cluster.containers import containers
@@ -97,6 +98,7 @@ SCENARIOS = {
     "burst": burst,
     "listing": listing,
     "queues": queues,
+    "steps": steps,
     "jobs": queued_jobs,
     "tasks": tasks,
     "state": state_in_database,

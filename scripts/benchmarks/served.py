@@ -119,6 +119,10 @@ class Served:
                 if status.get("leader") and sum(member["voter"] for member in status["members"]) == len(self.processes):
                     return int(NodeId.parse(status["leader"]).key[1:])
 
+    async def term(self) -> int:
+        """Return Raft's term, which each election raises."""
+        return int(json.loads(await self._command("raft", "status"))["term"])
+
     async def client(self) -> OrbitClient:
         file = self._folder / "client.pem"
         if self._tls and not file.exists():

@@ -10,7 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, tasks, workflows
+from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, steps, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import containers, etcd, failover, raft
 from benchmarks.network import balancing, costs, drop_in, first_reply, memory, stream, telemetry, tls, unary
@@ -125,6 +125,10 @@ TABLES = {
         ),
         *(Figure(case, queues.SCENARIO, case, "figure") for case in (*queues.COST.values(), queues.RATE)),
         *(Figure(f"{case}, MiB", queues.SCENARIO, case, "figure") for case in queues.MEMORY.values()),
+    ),
+    "steps": tuple(
+        Figure(case, steps.SCENARIO, case, "figure")
+        for case in (steps.SPEED_UP, steps.COST, *steps.REPEATED.values(), *steps.UPSETS.values())
     ),
     "jobs": tuple(
         Figure(f"{case}: {heading}", queued_jobs.SCENARIO, case, metric)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
-from benchmarks.actors import actors, burst, commit, durable, live, queues, rows, shards, tasks, workflows
+from benchmarks.actors import actors, burst, commit, durable, live, queues, rows, shards, steps, tasks, workflows
 from benchmarks.cluster import containers, failover, join
 from benchmarks.network import balancing, costs, drop_in, first_reply, slow_streams, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
@@ -137,6 +137,10 @@ def _workflow_targets() -> Iterator[Target]:
     for case in queues.COST.values():
         yield Target(case, value(queues.SCENARIO, case, "figure"), 2, 1.3, more=False)
     yield Target(queues.RATE, value(queues.SCENARIO, queues.RATE, "figure"), 2, 10)
+    yield Target(steps.SPEED_UP, value(steps.SCENARIO, steps.SPEED_UP, "figure"), 1.6, 1.9)
+    yield Target(steps.COST, value(steps.SCENARIO, steps.COST, "figure"), 2, 1.2, more=False)
+    for case in steps.REPEATED.values():
+        yield Target(case, value(steps.SCENARIO, case, "figure"), 0, 0, more=False, unit="steps")
     task_cpu = against(tasks.SCENARIO, tasks.ON_POSTGRES, tasks.PROCRASTINATE, "cpu_ms")
     yield Target(f"CPU of {tasks.ON_POSTGRES}, against {tasks.PROCRASTINATE}", task_cpu, 0.9, 0.5, more=False)
     for other, required, goal in ((tasks.ONE_NODE, 1.1, 1.0), (tasks.CELERY, 0.75, 0.4)):

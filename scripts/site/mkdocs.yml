@@ -74,6 +74,7 @@ nav:
           - Coming from Celery: app/celery.md
           - Django's tasks: app/django-tasks.md
           - A fan-out over many files: app/fan-out.md
+          - Long work: app/long-work.md
           - Change and test a workflow: app/change-a-workflow.md
           - A failed run: app/failed-run.md
           - Operate workflows: app/operate-workflows.md
