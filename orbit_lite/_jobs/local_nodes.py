@@ -17,11 +17,13 @@ class Entry(NamedTuple):
 
     Attributes:
         hosts: returns whether the node hosts an actor type.
-        blocking: returns the client of a test's node in memory; None for a real node.
+        is_in_memory: it is the node or the cluster of a test.
+        blocking: returns its client for synchronous code, if it needs one.
     """
 
     caller: ActorCaller
     hosts: Callable[[str], bool]
+    is_in_memory: bool
     blocking: Callable[[], BlockingClient] | None
 
 
@@ -36,10 +38,15 @@ class LocalNodes:
         self._entries.clear()
 
     def add(
-        self, caller: ActorCaller, hosts: Callable[[str], bool], blocking: Callable[[], BlockingClient] | None = None
+        self,
+        caller: ActorCaller,
+        hosts: Callable[[str], bool],
+        *,
+        is_in_memory: bool = False,
+        blocking: Callable[[], BlockingClient] | None = None,
     ) -> None:
         """Let a node take launches; see `Entry`."""
-        self._entries[caller] = Entry(caller, hosts, blocking)
+        self._entries[caller] = Entry(caller, hosts, is_in_memory, blocking)
 
     def discard(self, caller: ActorCaller) -> None:
         """Forget a node, if it is known."""
@@ -51,7 +58,7 @@ class LocalNodes:
         for entry in reversed(self._entries.copy().values()):
             if entry.hosts(actor_type):
                 return entry
-            if in_memory is None and entry.blocking is not None:
+            if in_memory is None and entry.is_in_memory:
                 in_memory = entry
         return in_memory
 

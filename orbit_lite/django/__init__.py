@@ -18,3 +18,5 @@ else:
     __all__ = []
 
 _lazy.offer(__name__, {"orbit_lite.django._backend": "Backend setup"})
+if not TYPE_CHECKING:
+    __all__.clear()  # tools that read all names of all packages must work without Django

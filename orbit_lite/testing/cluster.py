@@ -99,7 +99,7 @@ class MemoryCluster(ActorAccess):
                 self._clean_up()
 
     def _take_launches(self) -> None:
-        local_nodes.add(self._client, self._cluster.registry.__contains__, self.blocking)
+        local_nodes.add(self._client, self._cluster.registry.__contains__, is_in_memory=True, blocking=self.blocking)
 
     def _clean_up(self) -> None:
         local_nodes.discard(self._client)

@@ -186,7 +186,7 @@ class MemoryNode(ActorAccess):
         return self._blocking
 
     def _take_launches(self) -> None:
-        local_nodes.add(self._way(), lambda name: name in self._registry, self.blocking)
+        local_nodes.add(self._way(), lambda name: name in self._registry, is_in_memory=True, blocking=self.blocking)
 
     def _running_loop(self) -> asyncio.AbstractEventLoop | None:
         return self._loop if self._loop is not None and self._loop.is_running() else None

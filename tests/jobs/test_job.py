@@ -25,7 +25,7 @@ from orbit_lite import (
     step_key,
     workflow,
 )
-from orbit_lite.testing import virtual_time
+from orbit_lite.testing import simulate, virtual_time
 
 pytestmark = [pytest.mark.quick, pytest.mark.pypy]
 
@@ -265,6 +265,31 @@ async def test_jobs_survive_the_loss_of_a_node(orbit_cluster):
     for run in runs:
         await run.result()
     assert set(done) == set(range(1, 7))
+
+
+@actor("Batch")
+class Batch:
+    @workflow
+    async def send(self) -> None:
+        await record.launch("launched")
+        await record.using(after=1).run("child")
+
+
+@jobs.job(queue=Queue("records", concurrency=1))
+async def record(name):
+    done.append((name, step_key()))
+
+
+@pytest.mark.slow
+@pytest.mark.same_everywhere
+@simulate(jobs, Batch, seeds=10)
+async def test_under_faults_each_launch_makes_one_run(cluster):
+    done.clear()
+    for name in ("first", "second"):
+        await record.using(id="sync", rerun=True, after=2).run(name)
+    await cluster.actor(Batch, 1).send()
+    await cluster.settle()
+    assert sorted(name for name, _ in set(done)) == ["child", "first", "launched", "second"]
 
 
 @virtual_time

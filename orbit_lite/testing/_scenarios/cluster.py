@@ -8,12 +8,14 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from typing import Any, TypeVar
 
+from orbit_lite._actors.registry import ActorGroup, classes_in
+from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite.actors import ActorAccess, ActorCaller
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.testing._scenarios.client import is_checking
 from orbit_lite.testing._scenarios.run import ScenarioSimulation
 
-_ActorClass = TypeVar("_ActorClass", bound=type)
+_ActorClass = TypeVar("_ActorClass", bound=type | ActorGroup)
 _Check = TypeVar("_Check", bound=Callable[[], object])
 
 
@@ -61,9 +63,9 @@ class SimulatedCluster(ActorAccess):
             self._simulation.checks.append(lambda: _judge(check, check()))
         return check
 
-    async def restart(self, *, actors: Iterable[type] = ()) -> None:
+    async def restart(self, *, actors: Iterable[type | ActorGroup] = ()) -> None:
         """Restart one node after another, so that old and new code meet. actors: see `MemoryNode.restart`."""
-        await self._simulation.roll_out([*actors])
+        await self._simulation.roll_out(classes_in(actors))
 
     async def settle(self) -> None:
         """End all faults, and wait until the nodes have done all that is due within a minute."""
@@ -89,11 +91,15 @@ class SimulatedCluster(ActorAccess):
     async def _run(self, test: Awaitable[object]) -> None:
         """Run the test, and check its invariants until the nodes have settled."""
         __tracebackhide__ = True
-        await test
-        await self.settle()
-        self._is_ending = True
-        self._simulation.changed.set()
-        await asyncio.gather(*self._watchers)
+        local_nodes.add(self._way(), self._simulation.registry.__contains__, is_in_memory=True)
+        try:
+            await test
+            await self.settle()
+            self._is_ending = True
+            self._simulation.changed.set()
+            await asyncio.gather(*self._watchers)
+        finally:
+            local_nodes.discard(self._way())
 
 
 def _judge(check: Callable[[], object], result: object) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any, overload
 
+from orbit_lite._actors.registry import ActorGroup
 from orbit_lite._system.shell import shell_word
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.testing._scenarios.cluster import SimulatedCluster
@@ -23,7 +24,9 @@ def simulate(test: _Test, /) -> Callable[..., None]: ...
 
 
 @overload
-def simulate(*actors: type, seeds: int = ..., nodes: int = ...) -> Callable[[_Test], Callable[..., None]]: ...
+def simulate(
+    *actors: type | ActorGroup, seeds: int = ..., nodes: int = ...
+) -> Callable[[_Test], Callable[..., None]]: ...
 
 
 def simulate(*actors: Any, seeds: int = _SEEDS, nodes: int = 3) -> Any:
@@ -32,7 +35,7 @@ def simulate(*actors: Any, seeds: int = _SEEDS, nodes: int = 3) -> Any:
     The test's first argument is a `SimulatedCluster`; the others are fixtures and parameters as usual. Seed 0 has no
     faults. A failure shows what has happened, and the later seeds are skipped.
 
-    actors: classes that every node hosts. Raises ConfigurationError.
+    actors: classes and groups of jobs that every node hosts. Raises ConfigurationError.
     """
     if len(actors) == 1 and inspect.isfunction(actors[0]):
         return _decorate(actors[0], (), seeds, nodes)
@@ -40,7 +43,7 @@ def simulate(*actors: Any, seeds: int = _SEEDS, nodes: int = 3) -> Any:
         if type(number) is not int or number < 1:
             raise ConfigurationError(f"{name}={number!r}: must be a whole number from 1")
     for cls in actors:
-        if not isinstance(cls, type):
+        if not isinstance(cls, type | ActorGroup):
             raise ConfigurationError(f"@simulate takes actor classes, as in @simulate(Order, seeds=200): got {cls!r}")
     return lambda test: _decorate(test, actors, seeds, nodes)
 
