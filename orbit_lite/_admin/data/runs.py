@@ -46,6 +46,7 @@ from orbit_lite.rpc import current_call
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import AllowCall, refuse_remote
 from orbit_lite.telemetry import Sample
+from orbit_lite.telemetry.logs import redact
 from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.node")
@@ -210,7 +211,7 @@ class Runs(lite.RunsBase):
             if isinstance(error, InvocationFailed) and error.code is Status.UNIMPLEMENTED:
                 raise ParseError(f"{quote(actor.addressable_type)} has no workflow {quote(asked.method)!r}") from error
             raise for_caller(error)  # noqa: B904  # it is the same error
-        return lite.StartRunResponse(view["id"], view["status"], view["result"], view["problem"])
+        return lite.StartRunResponse(view["id"], view["status"], view["result"], redact(view["problem"]))
 
     # ------------------------------------------------------------ queues
 
@@ -299,7 +300,9 @@ def _actor(message: Any) -> AddressableReference:
 def _run(actor: AddressableReference, run: RunRow) -> lite.Run:
     signals = [name for name in run.waits if not name.startswith("\0")]  # the others come from child runs
     reference = AddressableReferenceConverter.to_proto(actor)
-    shown = lite.Run(reference, run.id, run.method, run.status, run.created, run.ended, run.due, signals, run.problem)
+    shown = lite.Run(
+        reference, run.id, run.method, run.status, run.created, run.ended, run.due, signals, redact(run.problem)
+    )
     if run.parent is not None:
         shown.parent_actor = AddressableReferenceConverter.to_proto(actor_from_text(run.parent.actor))
         shown.parent_id = run.parent.run
@@ -309,10 +312,12 @@ def _run(actor: AddressableReference, run: RunRow) -> lite.Run:
 def _step(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> lite.RunStep:
     times = step.began, step.at, step.due
     shown = lite.RunStep(
-        step.name, step.count, step.kind, step.status, step.attempts, *times, step.problem, step.result
+        step.name, step.count, step.kind, step.status, step.attempts, *times, redact(step.problem), step.result
     )
     shown.failed_attempts = [
-        lite.FailedAttempt(failure.attempt, failure.began, failure.ended, failure.problem, failure.traceback)
+        lite.FailedAttempt(
+            failure.attempt, failure.began, failure.ended, redact(failure.problem), redact(failure.traceback)
+        )
         for failure in failures
     ]
     if step.kind is StepKind.STEP and step.status is not StepState.RETRYING:
