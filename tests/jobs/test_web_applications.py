@@ -99,7 +99,7 @@ SERVERS = {
 
 def wait_for(condition):
     while not (value := condition()):
-        time.sleep(0.1)
+        time.sleep(0.3)
     return value
 
 
@@ -110,6 +110,7 @@ class Deployment:
         self._stack = stack
         self._database_url = database_url
         self._ports = {name: reserve_port() for name in ("a", "b", *SERVERS)}
+        self._web = build_opener(ProxyHandler({}))
         self.nodes = {}
         for release, changes in (("old", {}), ("new", CHANGES)):
             Path(release).mkdir()
@@ -156,7 +157,7 @@ class Deployment:
             self._start(name, command.format(self._ports[name]), "old")
 
     def get(self, server, path):
-        with build_opener(ProxyHandler({})).open(f"{self._url(server)}/{path}") as response:
+        with self._web.open(f"{self._url(server)}/{path}") as response:
             return json.load(response)
 
 
