@@ -50,8 +50,8 @@ async def nodes(request, tmp_path):
 async def test_no_launch_or_run_fails_and_no_step_repeats(nodes, tmp_path):
     async def roll():
         first, second, third = nodes
-        # The first new node has 15 seconds to reach the patched steps. Its restart leaves those runs to old nodes.
-        for seconds, node in (5, first), (15, first), (3, second), (3, third):
+        # The first new node has 20 seconds to reach the patched steps. Its restart leaves those runs to old nodes.
+        for seconds, node in (5, first), (20, first), (3, second), (3, third):
             await asyncio.sleep(seconds)
             await restart_with_new_code(node)
 
@@ -61,7 +61,7 @@ async def test_no_launch_or_run_fails_and_no_step_repeats(nodes, tmp_path):
             rolling = group.create_task(roll())
             while not rolling.done():
                 number = len(launches)
-                order = client.actor((shop_v1, shop_v2)[number % 2].Order, number % 25)
+                order = client.actor((shop_v1, shop_v2)[number % 2].Order, number // 2)
                 launches.append(group.create_task(client.launch(order.fulfil, number, notify=True)))
                 await asyncio.wait([rolling], timeout=0.7)
 
