@@ -86,13 +86,21 @@ _EVENT = re.compile(
 )
 
 
+def with_markers(pages: list[Path]) -> Iterator[Any]:
+    """Put README into the gate, and each page whose programs are those of a release."""
+    released = {page.read_text(encoding="utf-8") for page in RELEASED}
+    for page in pages:
+        if page.name in MARKS:
+            yield pytest.param(page, marks=MARKS[page.name])
+        elif page == ROOT / "README.md" or programs_of(page) in released:
+            yield pytest.param(page, marks=pytest.mark.gate)
+        else:
+            yield page
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)  # some start many processes
-@pytest.mark.parametrize(
-    "page",
-    [pytest.param(page, marks=MARKS.get(page.name, ())) for page in PAGES],
-    ids=lambda page: str(page.relative_to(ROOT)),
-)
+@pytest.mark.parametrize("page", list(with_markers(PAGES)), ids=lambda page: str(page.relative_to(ROOT)))
 @needs.shell
 def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.FixtureRequest) -> None:
     follow(page, reader, request)
