@@ -64,6 +64,7 @@ nav:
       - Queues and schedules: app/queues.md
       - Web applications: app/web-frameworks.md
       - Synchronous code: app/synchronous-code.md
+      - Go and Java: app/go-and-java.md
       - Idempotency keys: app/idempotency-keys.md
       - Live updates: app/live-updates.md
       - Testing: app/testing.md
