@@ -217,6 +217,7 @@ def write(options: argparse.Namespace, run: Run, facts: report.Facts) -> None:
         options.svg.write_text(svg(run.results), encoding="utf-8")
     if options.markdown:
         page: Path = options.markdown
-        page.write_text(summary.renewed(page.read_text(encoding="utf-8"), run, facts.caption), encoding="utf-8")
+        caption = facts.caption(run.results)
+        page.write_text(summary.renewed(page.read_text(encoding="utf-8"), run, caption), encoding="utf-8")
         if chart := cost_chart.chart(run.results):
             page.with_name(cost_chart.NAME).write_text(chart, encoding="utf-8")

@@ -17,7 +17,7 @@ from rich.table import Table
 from benchmarks.actors import queued_jobs, tasks
 from benchmarks.actors.commit import COUNTS
 from benchmarks.processes import available, halves
-from benchmarks.results import Results, Spread
+from benchmarks.results import NOISY, Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import Verdict, verdicts
 
@@ -237,10 +237,23 @@ class Facts:
         )
 
     @property
-    def caption(self) -> str:
-        """The line below a table of the documentation."""
-        doubt = " **A quick run: not to be quoted.**" if self.quick else ""
-        return f"`{self.command}` on {self.machine}, {self.python}.{doubt}"
+    def was_busy(self) -> bool:
+        """Whether the machine had other work before the run."""
+        return self.load_before[0] > 0.5
+
+    def caption(self, results: Results) -> str:
+        """Return the line below a table of the documentation."""
+        return f"`{self.command}` on {self.machine}, {self.python}. {self._verdict_on_noise(results)}"
+
+    def _verdict_on_noise(self, results: Results) -> str:
+        if self.quick:
+            return "**A quick run: not to be quoted.**"
+        if self.was_busy or any(share > FOREIGN for share in foreign_shares(results)):
+            return "**The benchmark judged the machine too busy: not to be quoted.**"
+        noisy = len(list(results.noisy("calls_per_s")))
+        if noisy:
+            return f"**Noisy: the repeats differ by more than {NOISY:.0%} for {noisy} of the run's rates.**"
+        return "The benchmark noticed no noise."
 
     def lines(self) -> Iterator[str]:
         packages = ", ".join(f"{name} {version}" for name, version in self.packages.items())
@@ -251,7 +264,7 @@ class Facts:
         yield self.placement
         if self.quick:
             yield "A quick run shows that everything works, not how fast: few calls, 100 streams instead of 1,000."
-        if self.load_before[0] > 0.5:
+        if self.was_busy:
             yield "The machine was not quiet before the run: neither figures nor ratios are to be quoted."
 
 
@@ -364,8 +377,13 @@ def note_lines(results: Results, scenario: str) -> Iterator[str]:
         yield text if len(names) == everybody else f"{', '.join(names)}: {text}"
 
 
+def foreign_shares(results: Results) -> list[float]:
+    """Return for each figure the most cores that other processes took meanwhile."""
+    return [max(metrics["others"]) for metrics in results.values.values() if "others" in metrics]
+
+
 def warnings(results: Results) -> Iterator[str]:
-    foreign = [max(metrics["others"]) for metrics in results.values.values() if "others" in metrics]
+    foreign = foreign_shares(results)
     if disturbed := [share for share in foreign if share > FOREIGN]:
         # This shifts the ratios, too: contenders with few threads lose more.
         yield (

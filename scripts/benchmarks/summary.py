@@ -99,7 +99,6 @@ TABLES = {
         ),
         Figure("transfers/s, three nodes, 64 in flight", "transactions", durable.UNIFORM, peers=_POSTGRES),
         Figure("transfers/s with 10 % on one hot actor", "transactions", durable.HOT, peers=_POSTGRES),
-        _ratio("calls/s over 20,000 actors ÷ over 1,000", durable.MANY, durable.SPREAD, durable.FEW),
         _ratio("calls/s with `backup --follow` ÷ without", following.FOLLOW, "64 in flight", following.NONE),
     ),
     STAGES: (Figure("all", STAGES, "all", "python_calls"),),

@@ -444,8 +444,12 @@ def test_the_page_has_a_place_for_each_table() -> None:
 
 
 def test_the_figures_of_the_readme_are_those_of_the_page() -> None:
+    def two_digits(number):
+        return f"{float(format(float(number[0].replace(',', '')), '.2g')):,g}"
+
+    page = re.sub(r"\d(?:[\d,]*\d)?(?:\.\d+)?", two_digits, PAGE.read_text("utf-8"))
     readme = (PAGE.parents[2] / "README.md").read_text("utf-8").partition("## Speed")[2].partition("\n## ")[0]
-    measured = [{cell.strip() for cell in line.split("|")} for line in PAGE.read_text("utf-8").splitlines()]
+    measured = [{cell.strip() for cell in line.split("|")} for line in page.splitlines()]
     _, _, *rows = (line for line in readme.splitlines() if line.startswith("|"))
     assert rows
     for row in rows:
@@ -465,6 +469,17 @@ def test_a_disturbed_run_says_so() -> None:
     found.add("unary", TINY, "disturbed", {"calls_per_s": 100.0, "others": 0.9})
     (warning,) = report.warnings(found)
     assert warning.startswith("other processes took more than 0.15 cores during 1 of 2 figures, up to 0.90")
+
+
+def test_a_caption_has_the_verdict_on_noise():
+    quiet = report.Facts.gather(Run(()), [], LOAD, LOAD)
+    busy = report.Facts.gather(Run(()), [], (2.0, 0.0, 0.0), LOAD)
+    found = results([100, 100], [100, 100])
+    assert quiet.caption(found).endswith("noticed no noise.")
+    assert "more than 30% for 1 of" in quiet.caption(results([100, 200], [100, 100]))
+    assert "not to be quoted" in busy.caption(found)
+    found.add("unary", TINY, "disturbed", {"calls_per_s": 100.0, "others": 0.9})
+    assert "not to be quoted" in quiet.caption(found)
 
 
 def test_a_busy_machine_is_reported() -> None:
