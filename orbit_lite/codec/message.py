@@ -361,13 +361,13 @@ def plain_times(value: T) -> T:
     if isinstance(value, NanoDatetime | NanoTimedelta):
         plain = value._plain()
     elif isinstance(value, betterproto.Message):
-        plain = _with_state(value, plain_times(raw_state(value)))
+        plain = _with_state(plain, plain_times(raw_state(value)))
     elif isinstance(value, dict):
         plain = {key: plain_times(item) for key, item in value.items()}
     elif isinstance(value, list):
         plain = [plain_times(item) for item in value]
     elif type(value) is tuple:
-        plain = tuple(map(plain_times, value))
+        plain = tuple(map(plain_times, plain))
     return cast(T, plain)
 
 

@@ -148,7 +148,7 @@ class ClientCall(Generic[Q, R]):
         """The server, once the call was sent."""
         return self._stream.link.peer if self._stream.is_open else None
 
-    # A unary call that succeeds uses none of these.
+    # A call with one request that succeeds uses none of these.
 
     @cached_property
     def _framer(self) -> Callable[[object], Framed]:
@@ -187,7 +187,7 @@ class ClientCall(Generic[Q, R]):
         tasks other than the call's own this also raises Cancelled, so that they stop.
         """
         framed = self._frame(message)
-        if self.method.is_unary and not self._has_begun and self._stream.send_at_once(framed):
+        if not (self._has_begun or self.method.client_streaming) and self._stream.send_at_once(framed):
             self._kept = [framed]
             self._has_begun = self._has_sent_all = True
         elif end or asyncio.current_task() is not self._sender or not self._send_alone(framed):
@@ -288,7 +288,7 @@ class ClientCall(Generic[Q, R]):
 
     def _frame(self, message: Q) -> Framed:
         try:
-            if not self.method.is_unary:
+            if self.method.client_streaming:
                 return self._framer(message)
             data, target = self.method.encode_request(message), self._stream.caller.target
             return frame_message(data, target.max_request_size, packed=target.packed, apart=True)
@@ -339,13 +339,19 @@ class ClientCall(Generic[Q, R]):
 
         A missing or a second unary reply raises Internal.
         """
+        stream = self._stream
         if self._has_received:
-            return await self._stream.recv_message()
-        may_run_twice = self._attempts is not None and self._attempts.rules.is_idempotent
-        needs_status = may_run_twice and self.method.is_unary  # a failure after the reply is retried, too
-        reply: R | None = await self._persist(
-            ClientStream.recv_confirmed if needs_status else ClientStream.recv_message
-        )
+            return await stream.recv_message()
+        reply: R | None = None
+        if self.method.is_unary and stream.is_open and stream.failure is None:  # for speed: the usual case comes first
+            if stream.link.head is None and stream.link.failure is None:
+                stream.start_timer()
+                await stream.link.wait()
+            reply = stream.read_whole()
+        if reply is None:
+            may_run_twice = self._attempts is not None and self._attempts.rules.is_idempotent
+            needs_status = may_run_twice and self.method.is_unary  # a failure after the reply is retried, too
+            reply = await self._persist(ClientStream.recv_confirmed if needs_status else ClientStream.recv_message)
         self._note_received()
         return reply
 

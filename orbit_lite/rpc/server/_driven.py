@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Any, cast
 
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
@@ -68,7 +69,7 @@ class DrivenServer(Server):
         super().__init__([], config=config, count=False)
         served = ServedMethod(method_of("", Cardinality.STREAM_STREAM, bytes, bytes), max_receive, packed=False)
         served.frame = partial(frame_message, max_size=max_send, apart=True)
-        self._routes = _AnyPath({"": Route(served.method, handler, served=served)})
+        self._routes = _AnyPath({"": Route(served.method, cast(Any, handler), served=served)})
         self._make_call = DrivenServerCall
 
     async def adopt(self, bound: socket.socket, tls: TlsLike | None) -> None:

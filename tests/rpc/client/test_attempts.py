@@ -1,6 +1,7 @@
 """The rules for retries hold alike for every stub, channel, kind of call and failure. The server speaks raw frames."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import product
@@ -17,6 +18,7 @@ from hypothesis import strategies as st
 
 from orbit_lite import codec
 from orbit_lite.errors import Executed, OrbitError
+from orbit_lite.grpcio import aio
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.rpc import (
     BalancedChannel,
@@ -160,6 +162,8 @@ def table(flaky):
         server = await flaky(*failures)
         texts = "abc" if kind.client_streaming else "a"
         async with channel_to(server.url, name, **options) as channel:
+            if failures[:1] != ("no connection",) and name != "balanced":
+                await channel.connect()  # so the first attempt takes the fast paths
             try:
                 replies = await STUBS[stub](channel, kind, [StringValue(text) for text in texts])
                 outcome = [reply.value for reply in replies]
@@ -272,6 +276,28 @@ async def test_the_error_that_an_interceptor_raises_decides_about_the_retry(tabl
     kinds = [Cardinality.UNARY_UNARY, Cardinality.UNARY_STREAM]
     for cell, (_, outcome) in (await table(name, "unauthenticated", kinds=kinds, interceptors=[renew])).items():
         assert outcome == ["reply"], cell
+
+
+@pytest.mark.parametrize("failure", RULES)
+@pytest.mark.parametrize("has_policy", [False, True])
+async def test_the_drop_in_for_grpcio_retries_every_kind_of_call_as_its_policy_says(flaky, has_policy, failure):
+    policy = {"maxAttempts": 2, "initialBackoff": "0.001s", "maxBackoff": "0.001s", "backoffMultiplier": 1}
+    rules = {"retryPolicy": {**policy, "retryableStatusCodes": ["UNAVAILABLE"]}} if has_policy else {}
+    config = json.dumps({"methodConfig": [{"name": [{}], "waitForReady": True, **rules}]})
+    options = {"grpc.service_config": config, "grpc.enable_http_proxy": 0, "grpc.initial_reconnect_backoff_ms": 10}
+    cured = {"refused stream", "goaway", "no connection"}
+    if has_policy:
+        cured |= {"did not run", "connection lost", "unavailable"}
+    for kind in Cardinality:
+        server = await flaky(failure)
+        texts = "abc" if kind.client_streaming else "a"
+        requests = map(StringValue, texts)
+        async with aio.insecure_channel(server.url.removeprefix("http://"), list(options.items())) as channel:
+            call = getattr(channel, kind.name.lower())(PATH, bytes)(
+                requests if kind.client_streaming else next(requests)
+            )
+            assert ((await call.code()).name == "OK") == (failure in cured), kind
+        assert set(server.bodies) == {b"".join(map(framed, texts))}
 
 
 # ---------------------------------------------------------------- the call's object

@@ -138,6 +138,8 @@ class ClientStream(Generic[R]):
         if exchange is None:
             return False
         self.take_over(exchange.stream())
+        if self.method.server_streaming:
+            self.start_timer()
         return True
 
     async def catch_up(self, *, end: bool) -> None:
@@ -180,12 +182,13 @@ class ClientStream(Generic[R]):
         if not self.is_open:
             self._opening = self._opening or asyncio.Lock()
             async with self._opening:
-                if not self.is_open and self.failure is None:
-                    await self._open_in_time(end=end)
+                await self._open_in_time(end=end)
         self.raise_if_failed()
 
     async def _open_in_time(self, *, end: bool) -> None:
-        self._start_timer()
+        if self.is_open or self.failure is not None:  # the task of the other direction came first
+            return
+        self.start_timer()
         try:
             if self._is_late():
                 raise deadline_passed(Executed.NO)
@@ -230,7 +233,7 @@ class ClientStream(Generic[R]):
             return
         if not self.is_open:
             await self._open()
-        self._start_timer()
+        self.start_timer()
         try:
             head = await self._wait_head()
             if self.link.is_head_only:
@@ -247,16 +250,8 @@ class ClientStream(Generic[R]):
     async def recv_message(self) -> R | None:
         if self._ready and self.link.turns > 0:
             return self._take_ready()
-        if self.method.is_unary and self.is_open and self.failure is None:
-            if self._received == 0:
-                if self.link.head is None and self.link.failure is None:
-                    self._start_timer()
-                    await self.link.wait()
-                reply = self._read_whole()
-                if reply is not None:
-                    return reply
-            elif self.outcome is not None:
-                return None
+        if self.method.is_unary and self._received and self.outcome is not None and self.failure is None:
+            return None
         await self.recv_initial_metadata()
         try:
             return await self._read_next()
@@ -307,7 +302,7 @@ class ClientStream(Generic[R]):
         except OrbitError as error:
             self._fail(undecodable(error))
 
-    def _read_whole(self) -> R | None:
+    def read_whole(self) -> R | None:
         """Return the reply of a unary call in the usual case: everything arrived in one piece, with status OK.
 
         Otherwise return None and leave everything in place.
@@ -414,7 +409,7 @@ class ClientStream(Generic[R]):
         """Replace the failure, to break a cycle: its traceback refers to this stream."""
         self.failure = self.located(Cancelled("the call is over"))
 
-    def _start_timer(self) -> None:
+    def start_timer(self) -> None:
         """Set a timer for the deadline. A unary call needs it only once it waits."""
         if self.deadline is not None and self._timer is None:
             self._timer = self.caller.target.timers().start(self.deadline.at, self._expire)

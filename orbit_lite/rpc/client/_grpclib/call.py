@@ -39,7 +39,7 @@ class _ExtendedStream(ClientStream[Any]):
             self._extensions.check(head)
         return head
 
-    def _read_whole(self) -> None:
+    def read_whole(self) -> None:
         """Decline: it would read the headers again, without what listeners have changed."""
 
     def details_of(self, outcome: Outcome) -> Any:

@@ -110,11 +110,15 @@ class BalancedChannel:
         timeout = limit_of(timeout)
         course = self._course(name, timeout, deadline, is_unary=True)
         sent = as_metadata(metadata)
-        return course.unary(
-            lambda channel: channel.unary_unary(
-                name, request, reply_type, timeout=course.timeout, metadata=course.numbered(sent)
+
+        def attempt(channel: PooledChannel) -> Coroutine[Any, Any, R]:
+            left = course.timeout
+            method = channel.target.method(name, type(request), reply_type)
+            return channel.ask(
+                method, request, channel.target.request_timeout if left is None else left, course.numbered(sent)
             )
-        )
+
+        return course.unary(attempt)
 
     def _course(self, path: str, timeout: float | None, deadline: object | None, *, is_unary: bool) -> Course:
         plan = self._plans.get(path) or self._plan(path)
