@@ -25,7 +25,6 @@ from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory, NodeId, TransactionSender
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._fallback import Fallback
-from orbit_lite.node.cluster.announced import AnnouncedMembership
 from orbit_lite.node.cluster.consensus import NodeConsensus, ReplicatedState
 from orbit_lite.node.cluster.ports import Membership, Storage
 from orbit_lite.node.cluster.replicated import ReplicatedMembership
@@ -199,7 +198,11 @@ def _membership(node: LocalNode, raft: ReplicatedState | None, identity: Callabl
         from orbit_lite.node.cluster.etcd import EtcdMembership  # noqa: PLC0415  (only for nodes that use it)
 
         return EtcdMembership(node, raft, node.config.directory, identity)
-    return AnnouncedMembership(node) if raft is None else ReplicatedMembership(node, raft)
+    if raft is not None:
+        return ReplicatedMembership(node, raft)
+    from orbit_lite.node.cluster.announced import AnnouncedMembership  # noqa: PLC0415  (only for nodes that use it)
+
+    return AnnouncedMembership(node)
 
 
 def _storage(

@@ -1,5 +1,10 @@
 """A program loads only the parts that it uses. `scripts/bench first-reply` measures what that saves."""
 
+import re
+import subprocess
+import sys
+from pathlib import Path
+
 import pytest
 
 from benchmarks.network.first_reply import PROGRAMS, run_programs
@@ -30,6 +35,26 @@ async def test_a_part_loads_few_of_our_modules_and_no_other_part(name, most, for
     loaded = {word.removeprefix("orbit_lite") for word in words}
     assert loaded & set(forbidden.split()) == set()
     assert sum(module.startswith(".") for module in loaded) <= most
+
+
+#: Beginnings of the modules that a node without workflows, backups, imports or an admin page has no use for.
+UNUSED_BY_BANK = """
+_actors.workflows.execution _actors.workflows.replay _actors.workflows.primitives _actors.workflows.control.hosting
+_backup.archive _backup.file _backup.keys _backup.online _backup.restore _store.postgres _store.sqlite.salvage
+_admin.data.exporting _admin.data.importing _admin.data.renaming _admin.page.application _admin.doctor
+codec.descriptors cli django etcd directory.etcd grpcio node.shards testing
+"""
+
+
+def test_the_bank_of_the_readme_loads_only_the_parts_that_it_uses(tmp_path):
+    readme = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
+    bank = re.search(r"```python bank.py\n(.*?)```", readme, re.DOTALL)[1].replace("OrbitNode(", "OrbitNode(port=0, ")
+    (tmp_path / "bank.py").write_text(f"{bank}import sys; print(*sys.modules)", encoding="utf-8")
+    balance, *modules = subprocess.check_output([sys.executable, "bank.py"], cwd=tmp_path, text=True).split()
+    ours = [name.removeprefix("orbit_lite.") for name in modules if name.startswith("orbit_lite.")]
+    assert balance == "500"
+    assert [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))] == []
+    assert len(ours) <= 620
 
 
 async def test_a_run_imports_nothing_in_its_own_code_where_an_error_would_fail_it():

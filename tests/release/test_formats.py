@@ -102,6 +102,7 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
+    wanted["snapshot"][1][3, b"actors.v5"] = b""  # the next version of entries, once all members read it
     assert found == wanted, ADVICE
 
 

@@ -8,7 +8,6 @@ from typing import cast
 
 from orbit_lite._actors.runs.spaces import OPEN
 from orbit_lite._admin.data.editor import Editor
-from orbit_lite._admin.data.exporting import exported_parts
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import AddressableReference, Change, Records
 from orbit_lite.model._rows import ActorPage, GetActors, SavedActor
@@ -19,6 +18,8 @@ async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] 
     """Yield the data of one moment in batches; see ScanSavedResponse. Close it at the end. Raises OrbitError."""
     if wrong := [name for name in types if not name or ":" in name]:
         raise ParseError(f"{quote(wrong[0])!r} is no type: its name is not empty, and has no ':'")
+    from orbit_lite._admin.data.exporting import exported_parts  # noqa: PLC0415  (most nodes never need it)
+
     async with aclosing(exported_parts(editor.journal, editor.store, types, actors)) as batches:
         async for batch in batches:
             parts = [one for one in batch if one.state is not None or one.spaces or one.calls]

@@ -52,8 +52,9 @@ from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft._joining import Joining
 from orbit_lite.services.raft.admin import RaftAdminService
 from orbit_lite.services.raft.admission import AdmissionService, JoinHandler
-from orbit_lite.storage import SqliteLogStore, restore_machines
+from orbit_lite.storage import SqliteLogStore
 from orbit_lite.storage._data_dir import store_folders
+from orbit_lite.storage.database import STATES
 from orbit_lite.storage.files import as_store_failure
 from orbit_proto.orbit import lite
 
@@ -256,6 +257,12 @@ class NodeConsensus(ReplicatedState):
         )
         return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._joins), admin]
 
+    def _finish_restore(self) -> None:
+        if (self.store.directory / STATES).exists():
+            from orbit_lite._backup.file import restore_machines  # noqa: PLC0415  (most nodes never need it)
+
+            restore_machines(self.store.directory, self.machines)
+
     def _backup(self) -> AsyncGenerator[lite.BackupChunk, None]:
         from orbit_lite._backup.online import backup  # noqa: PLC0415  (most nodes never need it)
 
@@ -307,7 +314,7 @@ class NodeConsensus(ReplicatedState):
         """
         if self._config.compatible_with is not None:
             await asyncio.to_thread(self._check_formats, self._config.compatible_with)
-        await asyncio.to_thread(restore_machines, self.store.directory, self.machines)
+        await asyncio.to_thread(self._finish_restore)
         await self._disks.start()
         await self.consensus.start(self.transport)
         self._opened_at = self.consensus.core.commit
