@@ -123,7 +123,7 @@ class Runs(lite.RunsBase):
                 async with asyncio.timeout(_STATUS_TIMEOUT):
                     view: Any = await self._system.invoke(actor, f"{run.method}${Action.STATUS}", [run.id])
                 if view["status"] == "running":
-                    shown.problem = view["problem"]
+                    shown.problem = redact(view["problem"])
         return shown
 
     # ------------------------------------------------------------ one run
@@ -162,7 +162,7 @@ class Runs(lite.RunsBase):
                 break
         has_earlier = page.has_more or len(steps) < len(page.rows)
         earlier = page.rows[len(steps) - 1][0] if has_earlier else b""
-        traceback = await saved_traceback(self._records, actor, run)
+        traceback = redact(await saved_traceback(self._records, actor, run))  # earlier releases have left URLs whole
         run.trace = await saved_trace(self._records, actor, run)
         values = split_stamps(run.arguments)[0], run.result
         return lite.GetRunResponse(

@@ -33,6 +33,7 @@ from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError, quot
 from orbit_lite.model import AddressableReference, NodeInfo, NodeStatus, Resolution, TransactionView
 from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import check_name
+from orbit_lite.telemetry.logs import redact
 
 __all__ = ["Administration"]
 
@@ -104,7 +105,10 @@ class Administration:
             state="" if state is None else show_state(state, None if actor_type is None else actor_type.state),
             state_bytes=len(state or b""),
             in_doubt=next((view.id for view in self._outside() if view.is_in_doubt and reference in view.actors), ""),
-            calls=tuple(await self._node.actors.transactions.records.recorded(reference)),
+            calls=tuple(
+                replace(call, problem=redact(call.problem))
+                for call in await self._node.actors.transactions.records.recorded(reference)
+            ),
         )
 
     async def find(

@@ -15,6 +15,8 @@ from orbit_lite.cli.demo.bank import Account, transfer
 from orbit_lite.directory.etcd.keys import member_key
 from orbit_lite.errors import ClusterError, Executed
 from orbit_lite.model import AddressableReference, InvocationRequest
+from orbit_lite.model.shards import shard_id
+from tests import needs
 from tests.node.cluster.test_etcd import ready, until
 from tests.store.postgres.faults import link_to
 from tests.store.postgres.test_neighbours import role_for
@@ -113,6 +115,26 @@ async def test_a_namesake_of_another_cluster_at_a_members_address_runs_no_call(
         for key in KEYS:
             await payer.transact(transfer, payer, key, "shop", 1)
     assert namesake.actors.count() == 0
+
+
+@needs.fork
+@pytest.mark.parametrize("kind", ["postgres", "raft"])
+async def test_the_port_of_a_shard_knows_the_marks(start, database_url, tmp_path, kind):
+    if kind == "postgres":
+        sharded = await start(database_url, shards=2)
+        caller = await start(database_url, actors=[])
+    else:
+        sharded = await start(data_dir=tmp_path / "a", new_cluster=True, shards=2)
+        caller = await start(data_dir=tmp_path / "b", join=[sharded.url], actors=[])
+    assert await credit_all(caller, 1) == {1}
+    await until(lambda: caller._hosting.routes._port(sharded.node_id, 1).is_usable())
+    shard = shard_id(sharded.node_id, 1)
+    assert int(await caller.peers.invoke(shard, CREDIT)) == 5
+    caller._mark = caller._mark and "unknown"
+    caller._hosting.routes.marks.founding = lambda: "another"
+    caller._hosting.routes.marks.update()
+    caller.pool._renew_metadata()
+    await assert_refused(caller, shard, "does not know the caller|meant for another node")
 
 
 # ---------------------------------------------------------------- members that are of no use
