@@ -6,7 +6,7 @@ import asyncio
 import os
 import sys
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -112,14 +112,32 @@ def serve_node(
     run(node.serve_forever(reload, on_ready=ready))
 
 
-def is_in_memory(config: NodeConfig) -> bool:
+def options_for_project(arguments: Sequence[str], actors: str, folder: Path) -> list[str]:
+    """Return what to add to the arguments of `serve`, so that it also hosts these actors, and keeps their state.
+
+    Args:
+        folder: for a node whose options, file and variables give it no other place for the state.
+    """
+    try:
+        options = serve.make_context("serve", list(arguments)).params
+        config = load(
+            {name: options[name] for name in options.keys() - {"die_with_parent", "reload", "as_json"}}
+        ).config
+    except (click.ClickException, OrbitError):  # `serve` reports that
+        return []
+    modules = [actors] if options["actor_modules"] else [*config.actor_modules, actors]  # a flag replaces the file's
+    added = [f"--actors={module}" for module in modules]
+    return [*added, f"--data-dir={folder}"] if _is_in_memory(config) else added
+
+
+def _is_in_memory(config: NodeConfig) -> bool:
     """Return whether a node is alone, and a restart would lose its state."""
     return not (config.raft or config.data_dir or config.state or config.seed_nodes or config.directory)
 
 
 def _with_disk(config: NodeConfig) -> NodeConfig:
     """Return the configuration with a folder, if the node needs one to keep its state."""
-    if not is_in_memory(config):
+    if not _is_in_memory(config):
         return config
     folder = Path(f"reload-{config.port}.orbit")
     print(f"the state of actors is kept in {folder}: delete it to start afresh", file=sys.stderr)

@@ -7,19 +7,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, cast
 
-import click
 from django.conf import settings
 from django.core.management.base import BaseCommand
 
-from orbit_lite.cli._node.serve import is_in_memory, serve
-from orbit_lite.cli._node.settings import load
+from orbit_lite.cli._node.serve import options_for_project
 from orbit_lite.cli.main import main
 from orbit_lite.django._discovery import declared_tasks
-from orbit_lite.errors import OrbitError
-
-_SETUP = "orbit_lite.django:setup"
-#: The options of `serve` that are no settings of its node.
-_NO_SETTINGS = ("as_json", "die_with_parent", "reload")
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
@@ -44,20 +37,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
     def handle(self, *args: str, **_: object) -> None:
         """Serve until the node is stopped."""
         declared_tasks()  # a module may use the ORM when it is imported, which Django forbids in an event loop
-        status = main(["serve", *args, *_added_options(args)])
+        folder = Path(getattr(settings, "BASE_DIR", ""), "tasks.orbit")
+        status = main(["serve", *args, *options_for_project(args, "orbit_lite.django:setup", folder)])
         if status:
             raise SystemExit(status)  # `serve` has said why
-
-
-def _added_options(args: Sequence[str]) -> list[str]:
-    """Return the options for the project's tasks, and for a folder if the node would have none."""
-    try:
-        options = serve.make_context("serve", list(args)).params
-        config = load({name: options[name] for name in options.keys() - _NO_SETTINGS}).config
-    except (click.ClickException, OrbitError):  # `serve` reports that
-        return []
-    modules = [_SETUP] if options["actor_modules"] else [*config.actor_modules, _SETUP]  # a flag replaces the file's
-    added = [f"--actors={module}" for module in modules]
-    if is_in_memory(config):
-        added.append(f"--data-dir={Path(getattr(settings, 'BASE_DIR', ''), 'tasks.orbit')}")
-    return added
