@@ -10,7 +10,7 @@ import pytest
 
 from orbit_lite import OrbitClient
 from orbit_lite._demo.cluster import NodeProcess
-from tests.actors.workflows.deploys import shop_v1, shop_v2
+from tests.actors.workflows.control.deploys import shop_v1, shop_v2
 
 PATIENCE = 150
 
@@ -24,7 +24,7 @@ async def restart_with_new_code(node):
 
 @pytest.fixture(params=["raft", "postgres"])
 async def nodes(request, tmp_path):
-    path = os.pathsep.join(filter(None, [str(Path(__file__).parents[4]), os.environ.get("PYTHONPATH")]))
+    path = os.pathsep.join(filter(None, [str(Path(__file__).parents[5]), os.environ.get("PYTHONPATH")]))
     settings = {"PYTHONPATH": path, "EFFECTS": str(tmp_path / "effects")}
     url = request.getfixturevalue("database_url") if request.param == "postgres" else None
     nodes = []

@@ -1,8 +1,8 @@
 """The shop after the deploy: a new method, a new class, an inserted parameter and `patched` steps."""
 
 from orbit_lite import actor, workflow
-from tests.actors.workflows.deploys import shop_v1
-from tests.actors.workflows.deploys.shop_v1 import work
+from tests.actors.workflows.control.deploys import shop_v1
+from tests.actors.workflows.control.deploys.shop_v1 import work
 
 
 @actor("Customer")
