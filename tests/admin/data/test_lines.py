@@ -61,6 +61,17 @@ def test_any_json_is_a_part_or_a_parse_error(name, value, place):
         assert read_line(line_of(part)).actor == part.actor
 
 
+def test_the_names_of_arguments_stand_beside_them_and_come_back():
+    def part(names):
+        who = AddressableReference.of("T", 1)
+        return Part(who, 3, b"{}", {}, [LaterCall("n", who, "m", with_stamps([2, True], ["abcd"], names), 0)])
+
+    named = part(("user", "notify"))
+    assert b'"arguments":[2,true]' in line_of(named)
+    assert read_line(line_of(named)) == named
+    assert line_of(named, has_names=False) == line_of(part(()))
+
+
 def test_stamps_stand_beside_the_json_and_come_back():
     def part(stamps):
         who = AddressableReference.of("T", 1)

@@ -1,16 +1,18 @@
 """An old node only delays new code, and changed code takes neither the launch nor the key of other work."""
 
 import asyncio
+import os
 from collections import UserDict
 from dataclasses import dataclass
 from fractions import Fraction
 
 import pytest
 
-from orbit_lite import InvocationFailed, actor, step_key, workflow
+from orbit_lite import InvocationFailed, actor, in_subprocess, step_key, workflow
 from orbit_lite._actors.workflows.replay.identity import twins
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite.testing import MemoryNode, virtual_time
+from tests.actors.workers.functions import key_after_crash
 
 
 @dataclass
@@ -309,6 +311,23 @@ async def test_a_step_that_has_not_read_its_key_is_retried_with_other_arguments(
     await run.retry()
     await run.result(100)
     assert await node.cents("a") == 50
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("function", "status"), [(key_after_crash, "paused"), (os.rmdir, "completed")])
+@virtual_time
+async def test_a_worker_tells_whether_it_has_read_the_key_even_if_it_crashes(node, tmp_path, function, status):
+    async def flow(me):
+        await me.context.step("work", in_subprocess(function), *arguments)
+
+    arguments = [tmp_path / "missing"]
+    run = await node.start(flow)
+    with pytest.raises(InvocationFailed):
+        await run.result()
+    arguments = [str(tmp_path)]
+    await run.retry()
+    await asyncio.sleep(100)
+    assert await run.status() == status
 
 
 # ---------------------------------------------------------------- opaque objects
