@@ -186,7 +186,8 @@ class ClientStream(Generic[R]):
         self.raise_if_failed()
 
     async def _open_in_time(self, *, end: bool) -> None:
-        if self.is_open or self.failure is not None:  # the task of the other direction came first
+        self.raise_if_failed()
+        if self.is_open:  # the task of the other direction came first
             return
         self.start_timer()
         try:
