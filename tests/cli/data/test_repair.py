@@ -253,6 +253,40 @@ async def test_rename_moves_states_rows_calls_and_runs(orbit, store):
         assert await node.get_run(node.actor(Wallet, "ann").order, "o1").result() == "done"
 
 
+async def test_a_saved_launch_follows_the_renamed_type(orbit, tmp_path):
+    def classes(name):
+        @actor(name)
+        class Letter:
+            @workflow
+            async def send(self) -> None: ...
+
+        @actor("Desk")
+        class Desk:
+            @workflow
+            async def work(self) -> None:
+                await self.context.launch(self.context.actor(Letter, "a").send)
+                await self.context.wait("done")
+
+            async def finish(self) -> None:
+                self.context.signal("done")
+
+        return Desk, Letter
+
+    async def is_waiting():
+        return await run.status() == "waiting"
+
+    desk, letter = classes("Mail")
+    async with OrbitNode(port=0, actors=[desk, letter], data_dir=tmp_path) as node:
+        run = await node.launch(node.actor(desk, 1).work)
+        await until(is_waiting)
+    desk, letter = classes("Post")
+    async with OrbitNode(port=0, actors=[desk, letter], data_dir=tmp_path) as node:
+        assert (await asker(orbit, node)("rename", "Mail", "Post", "--yes")).status == 0
+        await node.actor(desk, 1).finish()
+        await node.get_run(node.actor(desk, 1).work, run.id).result(30)
+        assert len([run async for run in node.runs(letter.send)]) == 1
+
+
 async def test_a_rename_that_stops_within_a_large_actor_serves_no_half_and_continues(orbit, tmp_path, monkeypatch):
     async with OrbitNode(port=0, actors=[Purse], data_dir=tmp_path) as node:
         await node.actor(Purse, "big").fill(5, 600_000)
