@@ -30,8 +30,8 @@ __all__ = ["LAST_STREAM_ID", "Connection"]
 #: Last stream id of a GOAWAY that only warns: "I will stop soon; nothing is refused yet" (RFC 9113 §6.8).
 LAST_STREAM_ID = (1 << 31) - 1
 
-#: Most streams to remember that were reset and that may still receive frames.
-_REMEMBERED = 4096
+#: Most streams to remember that were reset and that may still receive frames: all that the drop-in allows at once.
+_REMEMBERED = 10_000
 #: Most connections reset no stream, and share this.
 _NO_IDS: dict[int, bool] = {}
 

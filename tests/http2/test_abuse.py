@@ -157,10 +157,13 @@ def test_interim_responses_without_end_are_bounded(client: Wire) -> None:
     assert client.failure().code is ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_a_peer_may_cancel_all_streams_that_it_may_open(server: Wire) -> None:
-    ids = range(1, 2 * server.connection.config.max_concurrent_streams, 2)
+@pytest.mark.parametrize("allowed", [256, 5000])
+def test_a_peer_may_cancel_all_streams_that_it_may_open(wire: Callable[..., Wire], allowed: int) -> None:
+    server = wire(config=Http2Config(max_concurrent_streams=allowed))
+    ids = range(1, 2 * allowed, 2)
     server.give(*[server.headers(stream_id) for stream_id in ids])
     assert len(server.give(*[server.reset(stream_id) for stream_id in ids])) == len(ids)
+    server.give(server.data(1, b"late"))
     assert not server.connection.has_failed
 
 
@@ -201,7 +204,7 @@ def test_expired_deadlines_do_not_end_the_connection_but_rapid_reset_does(server
     assert not server.connection.has_failed
     assert other.stream.can_send
     opened = hurry(server, lambda w, n: w.headers(2 * n + stream_id) + w.reset(2 * n + stream_id), 1000)
-    assert opened <= 200
+    assert opened <= server.connection.config.max_concurrent_streams
     assert server.sent[-1].payload[8:] == b"too_many_resets"
 
 

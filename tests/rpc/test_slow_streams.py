@@ -168,6 +168,22 @@ async def test_a_handler_that_stops_reading_inside_a_message_delays_no_other_mes
         await unread.cancel()
 
 
+@virtual_time
+async def test_a_sender_that_stops_waiting_leaves_another_sender_of_its_stream_in_line():
+    class TwoSenders(Rows):
+        async def down(self, call):
+            await call.send_message(bytes(200_000))
+            first = asyncio.create_task(call.send_message(bytes(200_000)))  # fills the link
+            asyncio.get_running_loop().call_later(0.1, first.cancel)
+            await asyncio.sleep(0.05)
+            await call.send_message(b"last")
+
+    async with serving(TwoSenders(), delay=0.4), connected() as channel, request(channel, "Down") as call:
+        await call.send_message(b"", end=True)
+        async with asyncio.timeout(10):
+            assert [len(row) async for row in call] == [200_000, 200_000, 4]
+
+
 # ---------------------------------------------------------------- the budget
 
 

@@ -527,6 +527,7 @@ class Connection(asyncio.BufferedProtocol):
             self._retirement = self.loop.call_later(RETIREMENT, self._retire_now)
 
     def _retire_now(self) -> None:
+        self._retirement = None
         self._become(State.RETIRED)
         self.go_away(final=True)
         self._end_if_idle()
@@ -673,7 +674,7 @@ class Connection(asyncio.BufferedProtocol):
                 self._end("the peer did not answer", abort=True)
             else:
                 self._end("closed after the peer's GOAWAY")
-        elif self.state is State.RETIRED:
+        elif self.state is State.RETIRED and self._retirement is None:
             self._retirement = self.loop.call_later(FAREWELL + self._transit_time, self.close, "retired")
 
     def _progress(self) -> None:

@@ -448,7 +448,7 @@ class Stream:
                 self.reset(ErrorCode.CANCEL)
             raise
         finally:
-            connection.senders.pop(self, None)
+            self._leave_senders()
 
     async def drain(self) -> None:
         """Wait until the system has the message that was just sent, which then leaves without the event loop.
@@ -468,7 +468,7 @@ class Stream:
         except (StreamReset, ConnectionEnded):
             pass  # the owner's next step raises it
         finally:
-            connection.senders.pop(self, None)
+            self._leave_senders()
 
     async def wait_until_clear(self, code: ErrorCode = ErrorCode.CANCEL, size: int = 0) -> None:
         """Wait while this connection's backlog is full. size: bytes that the call holds. Raises what ended the stream.
@@ -512,6 +512,11 @@ class Stream:
             return
         if self.h2.send_window <= 0 or self.connection.loop.time() >= backlog.taken_at + limit:
             self._give_up(ErrorCode.CANCEL, limit)
+
+    def _leave_senders(self) -> None:
+        if self in self.connection.senders:
+            del self.connection.senders[self]
+            self.on_progress()  # another task may wait to send on this stream, and joins them again
 
     def _give_up(self, code: ErrorCode, limit: float) -> None:
         reason = f"the peer took nothing for {limit:g} s"
