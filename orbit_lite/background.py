@@ -11,6 +11,7 @@ import asyncio
 import logging
 import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
 from typing import Any, TypeVar
@@ -28,6 +29,10 @@ _HAS_EAGER_TASKS = sys.version_info >= (3, 12)
 _SHORT_TURN = 0.0002
 _sharing: WeakKeyDictionary[object, float] = WeakKeyDictionary()  # each with the interval from before
 _sharing_lock = threading.RLock()
+#: Seconds for which `gil_problem` blames a thread.
+_BLAME = 10.0
+#: Who has last kept an event loop from the GIL, and when.
+_gil_holder: list[tuple[str, float]] = []
 
 
 def create_task(
@@ -95,6 +100,19 @@ def share_gil(owner: object, *, is_needed: bool) -> None:
             sys.setswitchinterval(min(usual, _SHORT_TURN))
         elif (before := _sharing.pop(owner, None)) is not None and not _sharing:
             sys.setswitchinterval(before)
+
+
+def note_gil_holder(name: str) -> None:
+    """Note that the thread of some work has just kept an event loop waiting for long."""
+    _gil_holder[:] = [(name, time.monotonic())]
+
+
+def gil_problem() -> str:
+    """Return why this process answers late, if a thread is known to be why. Its peers are then not to blame."""
+    for name, when in _gil_holder:
+        if time.monotonic() - when < _BLAME:
+            return f"{name} computes on a thread, and keeps this node from answering: use `in_subprocess`"
+    return ""
 
 
 def report_failure(task: asyncio.Task[Any]) -> None:

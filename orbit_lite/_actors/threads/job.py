@@ -11,13 +11,11 @@ from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import Any, TypeVar, cast
 
 from orbit_lite._runtime.django import close_stale_connections
+from orbit_lite._system.processes import cpu_clock_of
 from orbit_lite.errors import CommitRefused, Executed
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.threads.pool import Threads
 
 _Result = TypeVar("_Result")
 
@@ -87,12 +85,15 @@ class Job:
 
     done: is set when the thread has left the function, or will never enter it. tasks: what the thread waits for.
     released: is set with `done`, or when the thread has outlived its step by the grace.
+    withdraw, update: those of its `Threads`.
     may_begin: is asked when a thread is free for the job. If it returns False, the job is done without having begun.
     """
 
     def __init__(
         self,
-        threads: Threads,
+        withdraw: Callable[[Job], bool],
+        update: Callable[[Job], None],
+        *,
         call: Any,
         function: Callable[[], Any],
         lane: Lane,
@@ -106,7 +107,8 @@ class Job:
         self.released: asyncio.Future[None] = self.loop.create_future()
         self.is_queued = self.is_abandoned = False
         self.tasks: set[asyncio.Task[Any]] = set()
-        self._threads = threads
+        self._withdraw = withdraw
+        self._update = update
         context = copy_context()
         context.run(current_job.set, self)
         self._work: Callable[[], Any] | None = partial(context.run, function)
@@ -114,7 +116,8 @@ class Job:
         self._error: BaseException | None = None
         #: The id of its thread, once the function has begun.
         self.thread: int | None = None
-        self.cpu_at_start = 0.0
+        self._cpu_at_start = 0.0
+        self._cpu_at_end: float | None = None
         self.step = current_step.get()
         self.queue = "" if self.step is None else self.step.queue
         #: The same for the jobs that run the same code for the same queue.
@@ -157,7 +160,7 @@ class Job:
     def run(self) -> None:
         """Run the function in this thread."""
         work, self._work = self._work, None  # its context would keep the turn alive
-        self.cpu_at_start = time.thread_time()
+        self._cpu_at_start = time.thread_time()
         self.thread = threading.get_ident()
         close_stale_connections()
         try:
@@ -165,6 +168,18 @@ class Job:
         except BaseException as error:  # noqa: BLE001  # `result` raises it
             self.fail(error)
         close_stale_connections()
+        self._cpu_at_end = time.thread_time()
+
+    def cpu_time(self) -> float | None:
+        """Return the seconds of CPU that the function has used; None while it runs on a system that does not tell."""
+        if self.thread is None:
+            return 0.0
+        if self._cpu_at_end is not None:
+            return self._cpu_at_end - self._cpu_at_start
+        with suppress(OSError):
+            now = cpu_clock_of(self.thread)()
+            return now - self._cpu_at_start if now else None
+        return None
 
     def fail(self, error: BaseException) -> None:
         """Let `result` raise an error."""
@@ -184,7 +199,7 @@ class Job:
         self.is_abandoned = True
         for task in self.tasks:
             task.cancel()
-        if self._threads.withdraw(self):
+        if self._withdraw(self):
             self.fail(self._refusal(Executed.NO))
             self.finish()
 
@@ -202,7 +217,7 @@ class Job:
         if (task := asyncio.current_task()) is None:
             raise RuntimeError("a thread's calls need a task")
         self.tasks.add(task)
-        self._threads.update(self)
+        self._update(self)
         try:
             return await begin()
         except asyncio.CancelledError:
@@ -211,7 +226,7 @@ class Job:
             raise
         finally:
             self.tasks.remove(task)
-            self._threads.update(self)
+            self._update(self)
 
 
 @contextmanager

@@ -4,7 +4,11 @@ The loop gives up the GIL at each system call, and then waits for a turn of each
 function, such as `json.loads`, cannot be cut short. More such threads finish no sooner, since they share one core.
 
 So each kind of job has a window, as a TCP connection has: the number of its threads. The window begins small, grows
-while the loop is on time, and halves when the loop was late because of that kind. This decides only when a job begins.
+while the loop is on time, and halves when the loop was late because of that kind. Half of one is none: then the
+loop catches up before the next job.
+
+Even one such thread can stretch a busy turn of the loop to a second. Nobody can suspend it, but a parser
+makes many objects, so its thread often collects garbage, and there it makes way for a loop that is far behind.
 """
 
 from __future__ import annotations
@@ -12,6 +16,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import os
+import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
@@ -19,8 +25,9 @@ from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Final
 
-from orbit_lite._actors.threads.job import Job, Lane
-from orbit_lite._system.processes import cpu_clock_of
+from orbit_lite._actors.threads.job import Job, Lane, current_job
+from orbit_lite._runtime.pauses import collection_hooks
+from orbit_lite.background import note_gil_holder
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -28,14 +35,24 @@ _log = logging.getLogger("orbit_lite.actors")
 _TICK: Final = 0.02
 #: The loop is late if it has waited so many seconds more than that, and other threads have computed as long.
 _LATE: Final = 0.02
-#: The log names a kind once the loop has waited so many seconds at a time.
+#: After a wait of so many seconds the loop is far behind, and the log names the kind.
 _NOTABLE: Final = 0.1
-#: The first window.
-_FIRST: Final = 2
+#: Seconds for which a thread makes way at most. It may hold a lock that the loop needs.
+_MAX_WAY: Final = 0.1
 #: Seconds for which a kind is remembered after it has delayed the loop.
 _MEMORY: Final = 60.0
-#: Seconds that such a kind must be on time for each further thread.
-_SLOW_GROWTH: Final = 1.0
+#: Seconds for which such a kind rests at most.
+_MAX_REST: Final = 1.0
+#: Seconds for which the loop must be on time before a window grows by one: if its jobs compute now, if they have
+#: delayed the loop before, and if both.
+_CALM_IF_COMPUTING: Final = 0.25
+_CALM_IF_BLAMED: Final = 0.5
+_CALM_IF_BOTH: Final = 5.0
+#: Seconds of CPU between two looks from which a job computes.
+_COMPUTING: Final = 0.002
+
+#: `at` is the running thread's CPU time when it has last made way.
+_made_way = threading.local()
 
 
 @dataclass(slots=True)
@@ -43,11 +60,14 @@ class _Window:
     """The threads of one kind of job."""
 
     size: float
-    #: The jobs that work, each with its thread's CPU time at the last look.
-    jobs: dict[Job, float] = field(default_factory=dict)
-    #: When the kind has last delayed the loop, when its window has last grown since, and when the log has named it.
+    first_size: float
+    #: Since when the window has not grown, and the loop has not been late while its jobs computed.
+    calm_since: float
+    jobs: set[Job] = field(default_factory=set)
+    #: The jobs that have worked since the last look, each with its CPU time until then.
+    recent: dict[Job, float] = field(default_factory=dict)
+    #: When the kind has last delayed the loop, and when the log has named it.
     blamed: float = -math.inf
-    grown: float = -math.inf
     logged: float = -math.inf
 
 
@@ -60,10 +80,14 @@ class Pace:
 
     def __init__(self, on_growth: Callable[[], None]) -> None:
         self.is_on = False
+        self._pid = 0
         self._on_growth = on_growth
         self._windows: dict[str, _Window] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._has_refused = False
+        #: When the last look was, and how long after the look before it.
+        self._looked = 0.0
+        self._gap = 0.0
 
     def allows(self, job: Job) -> bool:
         """Return whether a job's kind may have one more thread."""
@@ -80,13 +104,20 @@ class Pace:
         window = self._windows.get(job.kind)
         if not is_working:
             if window is not None:
-                window.jobs.pop(job, None)
+                window.jobs.discard(job)
             return
         if window is None:
-            window = self._windows[job.kind] = _Window(_first_size(job))
-        window.jobs.setdefault(job, 0.0)
+            # Callers wait for their answers, so their jobs are held back only after they have delayed the loop.
+            size = math.inf if job.lane is Lane.CALLER else 1
+            window = _Window(size, size, time.monotonic())
+            self._windows[job.kind] = window
+        window.jobs.add(job)
+        window.recent.setdefault(job, job.cpu_time() or 0.0)
         if self._timer is None:
+            self._pid = os.getpid()  # in a job's forked child, no loop would catch up
+            self._gap = 0.0
             self._look_later(job.loop)
+            collection_hooks().append(self._make_way)
 
     def close(self) -> None:
         """Allow everything again."""
@@ -94,13 +125,43 @@ class Pace:
         self._windows.clear()
         if self._timer is not None:
             self._timer.cancel()
+            self._stop_looking()
+
+    def _stop_looking(self) -> None:
+        self._timer = None
+        with suppress(ValueError):
+            collection_hooks().remove(self._make_way)
+
+    def _make_way(self, phase: str, _: object) -> None:
+        """In the thread of a job that computes, sleep while the loop is far behind."""
+        if phase != "stop" or not self._is_behind():
+            return
+        job = current_job.get()
+        if (
+            job is None
+            or job.thread != threading.get_ident()
+            or job.kind not in self._windows
+            or os.getpid() != self._pid
+        ):
+            return
+        if time.thread_time() - getattr(_made_way, "at", 0.0) < _COMPUTING:  # it has hardly computed since
+            return
+        end = time.monotonic() + _MAX_WAY
+        while self._is_behind() and time.monotonic() < end:
+            time.sleep(_TICK / 4)
+        _made_way.at = time.thread_time()
+
+    def _is_behind(self) -> bool:
+        return max(self._gap, time.monotonic() - self._looked) > _NOTABLE
 
     def _look_later(self, loop: asyncio.AbstractEventLoop) -> None:
-        clocks = time.monotonic(), time.thread_time(), time.process_time()
+        self._looked = time.monotonic()
+        clocks = self._looked, time.thread_time(), time.process_time()
         self._timer = loop.call_later(_TICK, self._look, loop, *clocks, context=Context())
 
     def _look(self, loop: asyncio.AbstractEventLoop, since: float, own_cpu: float, all_cpu: float) -> None:
         now = time.monotonic()
+        self._gap = now - since
         own_work = time.thread_time() - own_cpu
         other_work = time.process_time() - all_cpu - own_work
         delay = min(now - since - _TICK - own_work, other_work)
@@ -108,21 +169,20 @@ class Pace:
             busiest = _busiest_of(window, other_work)
             if delay >= _LATE and busiest is not None:
                 _shrink(window, busiest, now, delay)
-            elif window.jobs:
+            elif window.recent:
                 _grow(window, now, computes=busiest is not None)
             elif now - window.blamed > _MEMORY:
                 del self._windows[kind]
-        self._timer = None
-        if any(window.jobs for window in self._windows.values()):
+            elif now - since < _TICK + _LATE or now - window.blamed > _MAX_REST:
+                window.size = 1
+            window.recent = {job: window.recent[job] for job in window.jobs}
+        if any(window.jobs or window.size not in (1, window.first_size) for window in self._windows.values()):
             self._look_later(loop)
+        else:
+            self._stop_looking()
         if self._has_refused:
             self._has_refused = False
             self._on_growth()
-
-
-def _first_size(job: Job) -> float:
-    """Callers wait for their answers, so their jobs are held back only after they have delayed the loop."""
-    return math.inf if job.lane is Lane.CALLER else _FIRST
 
 
 def _busiest_of(window: _Window, other_work: float) -> Job | None:
@@ -132,13 +192,11 @@ def _busiest_of(window: _Window, other_work: float) -> Job | None:
         other_work: the CPU time of all threads but the loop's. It stands in where threads have no clocks.
     """
     busiest = None
-    most = _LATE / 2
-    for job, before in window.jobs.items():
-        if job.thread is None:
-            continue
-        with suppress(OSError):
-            window.jobs[job] = cpu_clock_of(job.thread)()
-        used = window.jobs[job] - (before or job.cpu_at_start) if window.jobs[job] else other_work
+    most = _COMPUTING
+    for job, before in window.recent.items():
+        total = job.cpu_time()
+        used = other_work if total is None else total - before
+        window.recent[job] = total or 0.0
         if used >= most:
             busiest = job
             most = used
@@ -146,8 +204,13 @@ def _busiest_of(window: _Window, other_work: float) -> Job | None:
 
 
 def _shrink(window: _Window, busiest: Job, now: float, delay: float) -> None:
-    window.size = max(1, len(window.jobs) // 2)
+    window.calm_since = now
+    if max(delay, busiest.cpu_time() or 0.0) < _NOTABLE:  # any job may import a module, or collect garbage
+        return
+    window.size = len(window.jobs) // 2
     window.blamed = now
+    if delay >= _NOTABLE:
+        note_gil_holder(str(busiest))
     if delay >= _NOTABLE and now - window.logged > _MEMORY:
         window.logged = now
         _log.warning(
@@ -160,9 +223,14 @@ def _shrink(window: _Window, busiest: Job, now: float, delay: float) -> None:
 
 def _grow(window: _Window, now: float, *, computes: bool) -> None:
     """Let the window follow the threads that have really begun. So a window that is not used does not grow."""
-    begun = sum(job.thread is not None for job in window.jobs)
-    if now - window.blamed > _MEMORY:
-        window.size = max(_first_size(next(iter(window.jobs))), begun + 1 if computes else 2 * begun)
-    elif now - max(window.blamed, window.grown) >= _SLOW_GROWTH:
-        window.size = begun + 1
-        window.grown = now
+    is_blamed = now - window.blamed <= _MEMORY
+    if is_blamed:
+        calm = _CALM_IF_BOTH if computes else _CALM_IF_BLAMED
+    elif computes:
+        calm = _CALM_IF_COMPUTING
+    else:
+        window.size = max(window.first_size, 2 * sum(job.thread is not None for job in window.recent))
+        return
+    if now - window.calm_since >= calm:
+        window.size = max(1 if is_blamed else window.first_size, len(window.jobs) + 1)
+        window.calm_since = now

@@ -73,7 +73,7 @@ class Threads:
     ) -> Job:
         """Run a function as soon as a thread is free."""
         outer = current_job.get()
-        job = Job(self, call, function, lane, may_begin)
+        job = Job(self.withdraw, self.update, call=call, function=function, lane=lane, may_begin=may_begin)
         places = self._lanes[lane]
         places.add(job, is_nested=outer is not None and bool(outer.tasks))
         self._dispatch(places, job)

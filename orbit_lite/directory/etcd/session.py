@@ -16,6 +16,7 @@ import random
 import time
 from collections.abc import Callable, Sequence
 
+from orbit_lite.background import gil_problem
 from orbit_lite.backoff import Backoff
 from orbit_lite.directory.documents import check_lease
 from orbit_lite.directory.etcd.assignment import assign
@@ -176,7 +177,7 @@ class Session:
                 _log.error("%s", error, extra={"code": error.orb_code})
                 return
             except OrbitError as error:
-                self.problem, failures = _cause(error), failures + 1
+                self.problem, failures = gil_problem() or _cause(error), failures + 1
                 following = loop.time() + self.pause(failures)
                 self._must_renew.clear()
                 if began - self._conflict_since > self.lease_duration:  # the key of a dead node has expired by now
@@ -323,7 +324,7 @@ class Session:
     def _lease_lost(self, left: float) -> None:
         self.leases_lost += 1
         self.survivors = tuple(self.view.live)
-        self.problem = self.problem or "the directory did not confirm this node's registration in time"
+        self.problem = gil_problem() or self.problem or "the directory did not confirm this node's registration in time"
         self._drop_life()
         _log.error("the lease of %s is over, and its actors end: %s", self._host.info.id, self.problem)
         self._lost(left)

@@ -16,12 +16,15 @@ _START, _LONGEST = 0.001, 30.0
 _POLL = 0.0001
 
 _real_sleep = time.sleep
+#: The simulated jobs that run, each with its pool.
+_pools: dict[Job, SteppedThreads] = {}
 
 
 def sleep(seconds: float) -> None:
     """Replace `time.sleep`: a job's thread sleeps in virtual time."""
     job = current_job.get()
-    if job is not None and isinstance(threads := job._threads, SteppedThreads) and threads.is_job():
+    threads = _pools.get(job) if job is not None else None
+    if job is not None and threads is not None and threads.is_job():
         threads.sleep(job, seconds)
     else:
         _real_sleep(seconds)
@@ -46,7 +49,11 @@ class SteppedThreads(Threads):
 
         def work_later() -> Any:
             self._pass(gate)
-            return work and work()
+            _pools[job] = self
+            try:
+                return work and work()
+            finally:
+                del _pools[job]
 
         job._work = work_later
         super()._start(job)

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from orbit_lite import OrbitNode, actor, workflow
+from orbit_lite import OrbitNode, actor, background, workflow
 
 running = set()
 
@@ -32,7 +32,8 @@ class Import:
 @pytest.mark.slow
 @pytest.mark.real_loop
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="only in CPython does `sum` keep the GIL")
-async def test_steps_that_delay_the_loop_run_in_turn_and_are_named(caplog):
+async def test_steps_that_delay_the_loop_run_in_turn_and_are_named(caplog, monkeypatch):
+    monkeypatch.setattr(background, "_gil_holder", [])
     began = time.thread_time()
     sum(range(5_000_000))
     size = int(5_000_000 * 0.2 / (time.thread_time() - began))
@@ -41,3 +42,4 @@ async def test_steps_that_delay_the_loop_run_in_turn_and_are_named(caplog):
         assert max(await run.result(150)) <= 4
     [warning] = [message for message in caplog.messages if "computes on a thread" in message]
     assert warning.startswith("the step 'parse' of ")
+    assert background.gil_problem().startswith("the step 'parse' of ")
