@@ -41,7 +41,7 @@ WARM_UP = 120
 
 def available() -> list[str]:
     """Return the cases whose programs are installed."""
-    needs = {
+    needs: dict[str, list[object]] = {
         ONE_NODE: [],
         JOB: [],
         CELERY: [find_spec("celery"), find_spec("redis"), shutil.which("redis-server")],

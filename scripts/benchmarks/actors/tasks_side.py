@@ -14,6 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from benchmarks import works
 from benchmarks.actors import tasks
@@ -70,7 +71,7 @@ class Side:
         self._folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="tasks-")))
         self._effects, self._log = self._folder / EFFECTS, self._folder / "log"
         self._effects.touch()
-        self._servers: list[subprocess.Popen[bytes]] = []
+        self._servers: list[subprocess.Popen[Any]] = []
         self._enqueued = 0
 
     def free_port(self) -> int:
