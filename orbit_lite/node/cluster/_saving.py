@@ -41,16 +41,21 @@ class SavingWatch:
 
     async def run(self) -> NoReturn:
         """Watch this node until cancelled."""
+        directory = self._membership.directory
+        earlier_end = directory.lease_ends  # as it was when the node last changed its answer
         silent = 0
         lonely = 0
         while True:
             await asyncio.sleep(_LOOK)
             silent = silent + 1 if time.monotonic() <= self._store.last_outage else 0
             can_save = silent < _SILENT_LOOKS
-            lonely = lonely + 1 if not can_save and self._has_substitute() else 0
             if can_save != self._node._can_save:
                 self._node._can_save = can_save
                 self._membership.tell()
+                earlier_end = directory.lease_ends
+            # While the directory is down, too, the others cannot take back their "yes".
+            is_heard = directory.lease_ends > earlier_end
+            lonely = lonely + 1 if not can_save and is_heard and self._has_substitute() else 0
             if can_save:
                 self._withhold(False)
             elif lonely >= _LONELY_LOOKS and self._store.problem and not self._node._lacks_records:
@@ -72,8 +77,6 @@ class SavingWatch:
     def _has_substitute(self) -> bool:
         """Return whether another member can save actors of a type that this node hosts."""
         directory = self._membership.directory
-        if directory.permit() is None:  # its list of members may be old
-            return False
         registry = self._node.registry
         definitions = filter(None, map(registry.get, registry.types))
         durable = {definition.name for definition in definitions if definition.state is not None}
