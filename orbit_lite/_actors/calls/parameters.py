@@ -157,7 +157,7 @@ def bind(method: Method, names: Names, count: int) -> Binding:
 
 def _bind(method: Method, names: Names, count: int) -> Binding:
     by_position = _names_by_position(method.function, count)
-    if not names and not method.least <= count <= method.most:
+    if count < method.least or (not names and count > method.most):
         method.take([None] * count)  # it raises, and says how many it takes
     names = names or by_position
     places = _places(method.function, names, count)

@@ -65,7 +65,8 @@ def test_unchanged_code_gets_what_a_call_in_python_would(parameters, args, keywo
         ("a, b, c", [1, 2, 3], {}, "a, c", "no place for the argument `b`"),
         ("a, b=0, c=0", [1, 2], {}, "a, c=0", "no place for the argument `b`"),
         ("a, *, b", [1], {"b": 2}, "a, renamed=0", "no place for the argument `b`"),
-        ("a, b", [1, 2], {}, "a, new, b", "no value for `new`"),
+        ("a, b", [1, 2], {}, "a, new, b=0", "no value for `new`"),
+        ("a, b", [1, 2], {}, "a, b, new", "takes 3 arguments"),
     ],
 )
 def test_changed_code(old, args, keywords, new, expected):
