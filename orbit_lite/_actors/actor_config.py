@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from orbit_lite._compat import old_calls
-from orbit_lite._system.processes import usable_cores
 from orbit_lite.config import Config, flag, seconds, size, whole
 
 __all__ = ["ActorConfig"]
@@ -73,5 +72,5 @@ class ActorConfig(Config):
 
     def per_shard(self, count: int) -> ActorConfig:
         """Return the settings of one of `count` shards, which share the node's limits of actors and workers."""
-        workers = self.subprocesses if count == 1 else max(1, (self.subprocesses or usable_cores()) // count)
+        workers = self.subprocesses and max(1, self.subprocesses // count)
         return replace(self, max_addressables=-(-self.max_addressables // count), subprocesses=workers)

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -16,7 +17,8 @@ from orbit_lite._actors.transactions.ports import OtherCoordinators
 from orbit_lite._actors.workers import NodeAddress
 from orbit_lite._actors.workflows.telemetry import Telemetry
 from orbit_lite._admin.status.diagnosis import judge_attempt
-from orbit_lite.actors import ActorRegistry, ActorSystem
+from orbit_lite._system.processes import usable_cores
+from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import Homes, NodeId, NodeView, Records
 from orbit_lite.model._formats import RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
@@ -78,6 +80,13 @@ def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
     )
 
 
+def _share_of(config: ActorConfig, shards: int) -> ActorConfig:
+    """Return the settings of one shard. The cores are counted first, so that the shards divide those, too."""
+    if shards > 1 and config.subprocesses is None:
+        config = replace(config, subprocesses=usable_cores())
+    return config.per_shard(shards)
+
+
 class Hosting:
     """The actors of one shard, on any network.
 
@@ -109,7 +118,7 @@ class Hosting:
             directory=directory,
             records=records,
             coordinators=coordinators,
-            config=config.actor_system.per_shard(count),
+            config=_share_of(config.actor_system, count),
             backoff=pool.policy.failover,
             idempotent=config.retry.idempotent_methods,
         )

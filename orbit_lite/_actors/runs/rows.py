@@ -308,7 +308,7 @@ class StepRow(Row):
     spent: int = 0
     #: The `Form.stamp` of the result.
     stamp: str = ""
-    #: What the JSON of the result lacks; see `_values.step_results`.
+    #: What the JSON of the result lacks; see `results`.
     notes: str = ""
     #: The run that the step has started. Releases up to 0.3.0 drop it once that has completed.
     child: ChildRun | None = None

@@ -33,7 +33,7 @@ def in_subprocess(
 ) -> Callable[_P, Coroutine[Any, Any, _Result]]: ...
 @overload
 def in_subprocess(function: Callable[_P, _Result]) -> Callable[_P, Coroutine[Any, Any, _Result]]: ...
-def in_subprocess(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, Any]]:
+def in_subprocess(function: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
     """Return an async function that runs `function` in a worker process of the node. Use it as a step.
 
         text = await self.context.step("read", in_subprocess(ocr), path, timeout="5m", retries=2)

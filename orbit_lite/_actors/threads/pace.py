@@ -164,10 +164,11 @@ class Pace:
         self._gap = now - since
         own_work = time.thread_time() - own_cpu
         other_work = time.process_time() - all_cpu - own_work
-        delay = min(now - since - _TICK - own_work, other_work)
+        wait = now - since - _TICK - own_work
+        delay = min(wait, other_work)  # the rest is due to other processes
         for kind, window in list(self._windows.items()):
             busiest = _busiest_of(window, other_work)
-            if delay >= _LATE and busiest is not None:
+            if wait >= _LATE and busiest is not None:
                 _shrink(window, busiest, now, delay)
             elif window.recent:
                 _grow(window, now, computes=busiest is not None)
@@ -205,7 +206,8 @@ def _busiest_of(window: _Window, other_work: float) -> Job | None:
 
 def _shrink(window: _Window, busiest: Job, now: float, delay: float) -> None:
     window.calm_since = now
-    if max(delay, busiest.cpu_time() or 0.0) < _NOTABLE:  # any job may import a module, or collect garbage
+    is_brief = max(delay, busiest.cpu_time() or 0.0) < _NOTABLE  # any job may import a module, or collect garbage
+    if delay < _LATE or is_brief:
         return
     window.size = len(window.jobs) // 2
     window.blamed = now

@@ -21,6 +21,7 @@ from orbit_lite._actors.workers.logs import Forwarder, set_levels
 from orbit_lite._actors.workers.messages import Kind, receive, send
 from orbit_lite._actors.workers.pickling import Modules, load_module, pack, unpack
 from orbit_lite._runtime import django
+from orbit_lite._runtime.pauses import limit_pauses
 from orbit_lite._system import in_forked_child
 from orbit_lite._system.children import attach
 from orbit_lite._system.signals import HANG_UP, TERMINATE, handling
@@ -31,6 +32,8 @@ _Outcome = tuple[Kind, bytes]
 def main(pipes: list[str]) -> None:
     """Serve the node. pipes: the arguments for `attach`."""
     reader, writer = attach(pipes)
+    if sys.implementation.name == "cpython":
+        limit_pauses()  # as under `serve`, or a parser would be slower here than on a thread
     sending = threading.RLock()  # the function's threads may log
     pid = os.getpid()
 

@@ -185,7 +185,7 @@ class Session:
                     return
                 if failures > 1 and not self._host.waits and began - warned > 4 * self.lease_duration:
                     warned = began
-                    _log.warning("the registration in the directory failed, and is retried: %s", error)
+                    _log.warning("the registration in the directory failed, and is retried: %s", gil_problem() or error)
             else:
                 failures = 0
                 following = min(began + self.lease_duration * _RENEWAL, self.view.blind_until or math.inf)

@@ -57,7 +57,8 @@ class Import:
         before = await self.context.step("before", in_subprocess(time.process_time))
         for _ in range(count):
             await self.context.step("empty", placed(nothing, in_worker))
-        return await self.context.step("after", in_subprocess(time.process_time)) - before
+        after = await self.context.step("after", in_subprocess(time.process_time))
+        return float(after - before)
 
     @workflow(queue=Queue("pairs", concurrency=2))
     async def pairs(self, in_worker: bool) -> None:

@@ -27,6 +27,7 @@ from orbit_lite._actors.backlog.waits import current_waits
 from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.runs.failures import Failure, class_path
 from orbit_lite._actors.runs.links import MadeCall
+from orbit_lite._actors.runs.results import write_step_result
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent, StepState
 from orbit_lite._actors.threads import Job, Lane, StepJobs, current_step
@@ -43,7 +44,6 @@ from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
 from orbit_lite._actors.workflows.replay.requests import Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite._actors.workflows.step_waits import StepWaits
-from orbit_lite._values.step_results import write_step_result
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import SerializationError, TimeoutError, has_met_outage, quote
 from orbit_lite.model import Attempt

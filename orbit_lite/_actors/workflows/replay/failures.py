@@ -233,7 +233,7 @@ def _subclass_with_text(cls: type) -> type[BaseException]:
 
     def representation(error: Any) -> str:
         with suppress(Exception):
-            return super(subclass, error).__repr__()
+            return str(super(subclass, error).__repr__())
         return f"{cls.__name__}({text(error)!r})"
 
     subclass: type[BaseException] = type(cls.__name__, (cls,), {"__str__": text, "__repr__": representation})
