@@ -64,7 +64,8 @@ class ActorType(ActorDefinition):
         """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
         has_collections = check_collections(self.cls)
         try:
-            inspect.signature(self.cls).bind(**given)
+            if given or _has_constructor(self.cls):  # the signature of `object` costs a start several milliseconds
+                inspect.signature(self.cls).bind(**given)
         except TypeError as error:
             hint = f"say what its instances need: register({self.cls.__name__}, name=value)"
             raise ConfigurationError(f"actor {self.name}: {error}; {hint}") from error
@@ -186,6 +187,10 @@ def _inspect(name: str, cls: type, key: KeyKind | None, options: ActorOptions) -
         activates="on_activate" in functions,
         deactivates="on_deactivate" in functions,
     )
+
+
+def _has_constructor(cls: type) -> bool:
+    return type(cls) is not type or any(vars(base).keys() & {"__init__", "__new__"} for base in cls.__mro__[:-1])
 
 
 def _has_workflows(actor_type: ActorType) -> bool:

@@ -10,9 +10,9 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from itertools import islice
 from types import TracebackType
 from typing import Self, cast
@@ -30,7 +30,6 @@ from orbit_lite._actors.calls.population import HOOKS_AT_ONCE, Population
 from orbit_lite._actors.dispatch import Dispatcher
 from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.queries.answering import Queries
-from orbit_lite._actors.queues.actor import QueueActor
 from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorRef, context_for
@@ -162,10 +161,10 @@ class ActorSystem(Dispatcher):
         batcher = Batcher(self.invoke, registry._workflows.queues.get)
         engine = Engine(self, registry._workflows, deadlocks, batcher, lister)
         self._workflows: LazyWorkflows = LazyWorkflows(engine, lambda: self._shared)
-        _host_queues(registry)
+        makers = _host_queues(registry, batcher)
         note_programs(catalog, registry._workflows)
         hooks = Hooks(
-            makers={QueueActor: partial(QueueActor, batcher)},
+            makers=makers,
             make_context=context_for,
             serve_system_method=lambda *served: self._workflows.load().serve(*served),
             serve_without_cell=lambda call: self._workflows.load().cold.answer(call),  # noqa: PLW0108
@@ -527,7 +526,11 @@ def threads_of(call: ActorCall) -> Threads | None:
     return system._shared.threads if system._loop is asyncio.get_running_loop() else None
 
 
-actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)
+@cache
+def _queue_class() -> type:
+    from orbit_lite._actors.queues.actor import QueueActor  # noqa: PLC0415  (only for nodes with queues)
+
+    return actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)
 
 
 def _refuse_workflow() -> None:
@@ -536,21 +539,25 @@ def _refuse_workflow() -> None:
     refuse_in_workflow("call actors")
 
 
-def _host_queues(registry: ActorRegistry) -> None:
-    """Let a registry have the type of the queues, from its first queue on.
+def _host_queues(registry: ActorRegistry, batcher: Batcher) -> dict[type, Callable[[], object]]:
+    """Let a registry have the type of the queues, from its first queue on. Return `Hooks.makers`.
 
     A registry may serve several actor systems. So it keeps no batcher: each system makes the instances with its own.
     """
     watchers = registry._catalog.watchers
     queues = registry._workflows.queues
+    makers: dict[type, Callable[[], object]] = {}
 
     def add() -> None:
         if queues:
             watchers.pop(add, None)
-            registry._register_here(QueueActor, {"batcher": None})
+            cls = _queue_class()
+            makers[cls] = partial(cls, batcher)
+            registry._register_here(cls, {"batcher": None})
 
     watchers[add] = None
     add()
+    return makers
 
 
 async def _check_records(cells: Sequence[Cell]) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
-import statistics
 import sys
 import tempfile
 import time
@@ -190,6 +189,8 @@ def _try_disk(folder: Path) -> tuple[float | None, Disk | None]:
                 file.write(_WRITE)
                 sync_whole(file.fileno())
                 times.append(time.perf_counter() - began)
+        import statistics  # noqa: PLC0415  (most nodes never need it)
+
         return statistics.median(times), tightest
     except OSError:  # usually because the disk is full
         return None, tightest
