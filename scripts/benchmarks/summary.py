@@ -141,7 +141,11 @@ TABLES = {
             for metric, text in (("cpu_ms", "CPU"), ("calls_per_s", "rate"))
         ),
         _against(
-            f"{tasks.FULL_START} ÷ {tasks.EMPTY_START}", tasks.SCENARIO, tasks.FULL_START, tasks.EMPTY_START, "start_ms"
+            f"{tasks.FULL_START} ÷ {tasks.EMPTY_START}",
+            tasks.START_SCENARIO,
+            tasks.FULL_START,
+            tasks.EMPTY_START,
+            "start_ms",
         ),
     ),
     "failover": (

@@ -3,7 +3,8 @@
 A task is a plain function that appends its number to a file. A client enqueues a burst with 16 requests in flight, and
 one worker runs 16 tasks at a time. Each system syncs every write to disk. The CPU is that of the client, the worker and
 the database together. Celery keeps results and acknowledges late; procrastinate keeps no results. A "run" is the work
-as a class with a workflow of one step, and a "job" is the same function with `@jobs.job`.
+as a class with a workflow of one step, and a "job" is the same function with `@jobs.job`. Both have a queue, whose
+limit holds for a whole cluster. Without a queue, only the node's threads limit a job, as in Celery.
 """
 
 from __future__ import annotations
@@ -20,21 +21,23 @@ from benchmarks.run import OURS, Run, Step
 from orbit_lite.testing.postgres import find_postgres
 
 SCENARIO = "tasks"
+START_SCENARIO = "node start"
 CONCURRENCY = 16
 #: The cases. `tasks_side.SYSTEMS` starts them.
 ONE_NODE = "a run on one node"
 JOB = "a job on one node"
+UNQUEUED_JOB = "a job without a queue"
 ON_POSTGRES = "a run on PostgreSQL"
 CELERY = "Celery on Redis"
 PROCRASTINATE = "procrastinate"
 #: Each of our cases, with the case to which it is compared.
-PAIRS = ((JOB, ONE_NODE), (JOB, CELERY), (ONE_NODE, CELERY), (ON_POSTGRES, PROCRASTINATE))
+PAIRS = ((JOB, ONE_NODE), (JOB, CELERY), (UNQUEUED_JOB, CELERY), (ONE_NODE, CELERY), (ON_POSTGRES, PROCRASTINATE))
 #: The cases that measure the start of `orbit-lite serve` on a new folder, with their numbers of jobs.
 EMPTY_START = "start of an empty node"
 FULL_START = "start with 250 jobs"
 STARTS = {EMPTY_START: 0, FULL_START: 250}
 #: The metrics, with their headings.
-METRICS = {"calls_per_s": "tasks/s", "cpu_ms": "CPU ms", "start_ms": "start, ms"}
+METRICS = {"calls_per_s": "tasks/s", "cpu_ms": "CPU ms"}
 #: Tasks before the first measurement. A new cluster reads all its runs once, after a hundred have ended.
 WARM_UP = 120
 
@@ -44,6 +47,7 @@ def available() -> list[str]:
     needs: dict[str, list[object]] = {
         ONE_NODE: [],
         JOB: [],
+        UNQUEUED_JOB: [],
         CELERY: [find_spec("celery"), find_spec("redis"), shutil.which("redis-server")],
         ON_POSTGRES: [find_postgres(), find_spec("pg8000")],
         PROCRASTINATE: [find_postgres(), find_spec("procrastinate")],
@@ -67,7 +71,7 @@ def tasks(run: Run) -> Iterator[Step]:
         run.results.add(SCENARIO, case, OURS, sides[case].ask("burst", count=50 if run.quick else 1_000))
 
     def measure_start(case: str) -> None:
-        run.results.add(SCENARIO, case, OURS, sides[JOB].ask("time_start", job_count=STARTS[case]))
+        run.results.add(START_SCENARIO, case, OURS, sides[JOB].ask("time_start", job_count=STARTS[case]))
 
     missing = sorted({case for pair in PAIRS for case in pair} - {*cases})
     if missing:

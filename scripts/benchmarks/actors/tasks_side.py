@@ -22,7 +22,7 @@ from benchmarks.actors.tasks_work import EFFECTS, LINE_BYTES, celery_task, procr
 from benchmarks.processes import SideFailed
 from benchmarks.relays import HOST
 from benchmarks.side import serve
-from orbit_lite import ActorContext, Jobs, OrbitClient, Queue, actor, workflow
+from orbit_lite import ActorContext, Job, Jobs, OrbitClient, Queue, actor, workflow
 from orbit_lite.testing._ports import reserve
 from orbit_lite.testing.postgres import LocalPostgres
 
@@ -46,7 +46,8 @@ class Task:
 
 
 jobs = Jobs("bench")
-job = jobs.job(queue=Queue("tasks", concurrency=tasks.CONCURRENCY))(work)
+unqueued_job = jobs.job(name="unqueued")(work)
+queued_job = jobs.job(queue=Queue("tasks", concurrency=tasks.CONCURRENCY))(work)
 
 #: The module for the start of a node: its beginning, and each of its jobs.
 _GROUP = "from orbit_lite import Jobs, Queue\njobs = Jobs('many')\n"
@@ -147,7 +148,7 @@ async def start_runs(side: Side, *, on_postgres: bool) -> Enqueue:
     return lambda number, text: client.launch(client.actor(Task, number).run, number, text)
 
 
-async def start_jobs(side: Side) -> Enqueue:
+async def start_jobs(side: Side, *, job: Job[..., int]) -> Enqueue:
     os.environ.pop("ORBIT_CLUSTER_FILE", None)
     os.environ["ORBIT_ENDPOINT"] = await start_node(side)
     return job.launch
@@ -176,7 +177,8 @@ async def start_procrastinate(side: Side) -> Enqueue:
 SYSTEMS: dict[str, Callable[[Side], Awaitable[Enqueue]]] = {
     tasks.ONE_NODE: partial(start_runs, on_postgres=False),
     tasks.ON_POSTGRES: partial(start_runs, on_postgres=True),
-    tasks.JOB: start_jobs,
+    tasks.JOB: partial(start_jobs, job=queued_job),
+    tasks.UNQUEUED_JOB: partial(start_jobs, job=unqueued_job),
     tasks.CELERY: start_celery,
     tasks.PROCRASTINATE: start_procrastinate,
 }
