@@ -142,7 +142,7 @@ TABLES = {
         ),
         _against(
             f"{tasks.FULL_START} ÷ {tasks.EMPTY_START}",
-            tasks.START_SCENARIO,
+            tasks.SCENARIO,
             tasks.FULL_START,
             tasks.EMPTY_START,
             "start_ms",

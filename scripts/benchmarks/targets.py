@@ -146,7 +146,7 @@ def _workflow_targets() -> Iterator[Target]:
     for other, required, goal in ((tasks.ONE_NODE, 1.1, 1.0), (tasks.CELERY, 0.75, 0.4)):
         job_cpu = against(tasks.SCENARIO, tasks.JOB, other, "cpu_ms")
         yield Target(f"CPU of {tasks.JOB}, against {other}", job_cpu, required, goal, more=False)
-    start = against(tasks.START_SCENARIO, tasks.FULL_START, tasks.EMPTY_START, "start_ms")
+    start = against(tasks.SCENARIO, tasks.FULL_START, tasks.EMPTY_START, "start_ms")
     yield Target(f"{tasks.FULL_START}, against {tasks.EMPTY_START}", start, 2, 2, more=False)
     for case in (burst.case(nodes, work) for nodes in workflows.CLUSTERS for work in burst.RUNS):
         yield Target(f"burst on {case}: failures", value(burst.BURST, case, "failed"), 0, 0, more=False, unit="runs")

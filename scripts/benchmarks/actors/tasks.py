@@ -21,7 +21,6 @@ from benchmarks.run import OURS, Run, Step
 from orbit_lite.testing.postgres import find_postgres
 
 SCENARIO = "tasks"
-START_SCENARIO = "node start"
 CONCURRENCY = 16
 #: The cases. `tasks_side.SYSTEMS` starts them.
 ONE_NODE = "a run on one node"
@@ -71,7 +70,7 @@ def tasks(run: Run) -> Iterator[Step]:
         run.results.add(SCENARIO, case, OURS, sides[case].ask("burst", count=50 if run.quick else 1_000))
 
     def measure_start(case: str) -> None:
-        run.results.add(START_SCENARIO, case, OURS, sides[JOB].ask("time_start", job_count=STARTS[case]))
+        run.results.add(SCENARIO, case, OURS, sides[JOB].ask("time_start", job_count=STARTS[case]))
 
     missing = sorted({case for pair in PAIRS for case in pair} - {*cases})
     if missing:
