@@ -10,6 +10,8 @@ from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json, JsonText
 
+_TEXT = frozenset({"str", str(str), "str | None", "Optional[str]", "typing.Optional[str]"})
+
 
 def give_values(instance: Any, method: str) -> None:
     """Let a method of one of our objects return values, since an old program has made the object."""
@@ -24,14 +26,15 @@ def give_values(instance: Any, method: str) -> None:
 class AsText:
     """A handler or invoker like the given one, whose method returns text.
 
-    The method's annotation tells what it returns: `JsonText` or `Json`. Else results are text until one is no JSON.
-    None says nothing about later results, and neither does any result of a method that is annotated with `str`.
+    The method's annotation tells what it returns: `Json` means values, and `JsonText` or `str` means text. Otherwise
+    its first result other than None decides. A stray value among texts is encoded, and changes no later reply.
     """
 
     def __init__(self, given: Any, method: str) -> None:
         self._given = given
         self._method = method
         self._gives_values = hasattr(given, "_gives_values")
+        self._gives_text = False
         setattr(self, method, self._call)
 
     def __getattr__(self, name: str) -> Any:
@@ -45,9 +48,10 @@ class AsText:
             if annotation.endswith(("JsonText", str(JsonText))):
                 return result
             if _is_json(result) and not (annotation.endswith("Json") or "dict[" in annotation):
+                self._gives_text = True
                 return result
             warn_about(method, f"A value as the result of {self._method}", "return its JSON text: json.dumps(value)")
-            self._gives_values = result is not None and annotation not in ("str", str(str))
+            self._gives_values = result is not None and not self._gives_text and annotation not in _TEXT
         return render_json(result, "the result")
 
 

@@ -181,9 +181,22 @@ class TextHandler(Handler):
         return await super().handle(request, **options)
 
 
-@pytest.mark.parametrize(
-    ("handler", "slip", "text"), [(Handler, None, "null"), (TextHandler, None, "null"), (TextHandler, "a", '"a"')]
-)
+class OptionalTextHandler(Handler):
+    async def handle(self, request, **options) -> str | None:
+        return await super().handle(request, **options)
+
+
+@pytest.mark.parametrize(("handler", "slip"), [(Handler, None), (TextHandler, "a"), (OptionalTextHandler, "a")])
+async def test_a_slip_in_the_first_result_changes_no_later_reply(connect, deprecated, handler, slip):
+    stream = InvocationStream(await connect(handler(slip, "[5]")))
+    with deprecated("return its JSON text"):
+        await stream.invoke(request(), timeout=30)
+    assert await stream.invoke(request(), timeout=30) == "[5]"
+    await stream.close()
+
+
+@pytest.mark.parametrize("handler", [Handler, TextHandler])
+@pytest.mark.parametrize(("slip", "text"), [(None, "null"), ("a", '"a"'), ("", '""'), ({}, "{}")])
 async def test_one_slip_of_a_handler_changes_no_later_reply(connect, deprecated, handler, slip, text):
     stream = InvocationStream(await connect(handler("[5]", slip, "[5]")))
     with deprecated("return its JSON text"):
