@@ -84,7 +84,8 @@ class Sessions:
         result = run()
         session.results[seq] = result
         if len(session.results) > WINDOW:
-            session.floor = min(session.results)
+            following = session.floor + 1  # usually the smallest number, which saves the search
+            session.floor = following if following in session.results else min(session.results)
             del session.results[session.floor]
         return result
 
