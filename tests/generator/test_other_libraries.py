@@ -3,7 +3,7 @@
 import sqlite3
 from contextlib import closing
 from dataclasses import make_dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from urllib.parse import urlsplit
 
 import pytest
@@ -87,6 +87,16 @@ def test_drivers_of_postgresql_treat_a_time_as_its_plain_class(postgres, name):
             return tuple(cursor.fetchone())
 
         assert stored(*PRECISE) == stored(*PLAIN)
+
+
+def test_pg8000_with_an_adapter_converts_a_time_of_another_zone_to_utc(postgres):
+    pg8000 = pytest.importorskip("pg8000")
+    url = urlsplit(postgres.url)
+    there = PRECISE[0].astimezone(timezone(timedelta(hours=2)))
+    with closing(pg8000.connect(url.username, url.hostname, url.path[1:], url.port, url.password)) as connection:
+        connection.register_out_adapter(NanoDatetime, pg8000.converters.datetime_out)
+        ((stored,),) = connection.run("select cast(:at as timestamp)", at=there)
+    assert stored == PLAIN[0].replace(tzinfo=None)
 
 
 async def test_asyncpg_treats_a_time_as_its_plain_class(postgres):
