@@ -10,15 +10,14 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import enum
-import itertools
 import math
-import secrets
 from binascii import crc32
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from hashlib import sha256
 from typing import Any, Final
 
+from orbit_lite._actors.idempotency import call_ids
 from orbit_lite._actors.threads import Job, current_job
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
@@ -41,11 +40,6 @@ __all__ = ["RUNNING", "SEEKING", "ActorCall", "Stage", "call_ids", "current_call
 
 #: The call whose method or hook runs now, also in the tasks that it started.
 current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar("orbit_lite.actor_call", default=None)
-
-
-def call_ids() -> Iterator[str]:
-    """Return an endless supply of globally unique call ids. `Repeats` knows their form."""
-    return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))
 
 
 class Stage(enum.Enum):

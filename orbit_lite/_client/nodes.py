@@ -34,7 +34,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, Attempt
-from orbit_lite.model._formats import MARK_TAG
+from orbit_lite.model._formats import MARK_TAG, TO_METADATA
 from orbit_lite.model._retries import Caller, Retries
 from orbit_lite.rpc import (
     ConnectionPool,
@@ -46,7 +46,6 @@ from orbit_lite.rpc import (
     current_deadline,
 )
 from orbit_lite.rpc.wire.metadata import NOTHING
-from orbit_lite.services.actors._marks import TO_METADATA
 from orbit_lite.services.actors._probes import ShardDescription, describe
 from orbit_lite.services.actors.peer import INVOKE
 

@@ -31,6 +31,8 @@ STEPS_VERSION = 4
 STEPS_TAG = "orbit-lite.steps"
 #: The tag with the mark of a member's process; see `services.actors._marks`.
 MARK_TAG = "orbit-lite.mark"
+#: The metadata of a call with its receiver's mark.
+TO_METADATA = "orbit-to"
 
 
 def allowed_version(name: str, newest: int, release: str | None) -> int:

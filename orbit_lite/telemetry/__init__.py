@@ -1,10 +1,11 @@
-"""Logs and metrics. This package imports nothing from the library but its errors."""
+"""Logs and metrics."""
 
 from __future__ import annotations
 
 import logging
+from typing import TYPE_CHECKING
 
-from orbit_lite.telemetry.exposition import Exposition, expose
+from orbit_lite import _lazy
 from orbit_lite.telemetry.logs import (
     JsonFormatter,
     LastResort,
@@ -14,6 +15,9 @@ from orbit_lite.telemetry.logs import (
     configure_logging,
 )
 from orbit_lite.telemetry.metrics import GRPC, OTHER_METHOD, CallStats, Histogram, MethodStats, Sample
+
+if TYPE_CHECKING:
+    from orbit_lite.telemetry.exposition import Exposition, expose
 
 __all__ = [
     "GRPC",
@@ -34,3 +38,5 @@ __all__ = [
 logging.getLogger("orbit_lite").addHandler(LastResort())
 if not logging.getLogger("hpack").level:
     logging.getLogger("hpack").setLevel(logging.INFO)  # DEBUG logs all metadata, including tokens
+
+_lazy.offer(__name__, {"orbit_lite.telemetry.exposition": "Exposition expose"})

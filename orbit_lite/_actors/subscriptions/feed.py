@@ -12,10 +12,9 @@ from collections import deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextvars import Context
 from functools import partial
-from typing import Final, TypeAlias, cast
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from orbit_lite._actors.subscriptions.events import EVENTS, NOW, START, Event, Head, key_after, number_of
-from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._actors.turns.buffer import Changes
 from orbit_lite._actors.turns.hooks import Observer
 from orbit_lite.errors import CommitRefused, CursorExpired, OrbitError, Status, quote
@@ -24,6 +23,9 @@ from orbit_lite.model import Change, Records
 from orbit_lite.model._limits import LARGEST_INBOX
 from orbit_lite.model._rows import RowPage, ScanRows, SpaceChange
 from orbit_lite.model._updates import Kind, Topic, Update
+
+if TYPE_CHECKING:
+    from orbit_lite._actors.turns.activation import Activation
 
 #: Bytes that an update takes in an inbox besides its text.
 _PER_UPDATE: Final = 100

@@ -22,14 +22,12 @@ from typing import Any, Final
 
 from orbit_lite.errors import ClusterError, ParseError, Status
 from orbit_lite.model import NodeId, NodeInfo, NodeView
-from orbit_lite.model._formats import MARK_TAG
+from orbit_lite.model._formats import MARK_TAG, TO_METADATA
 from orbit_lite.model.shards import read_ports
 from orbit_lite.rpc import Endpoint, Metadata, ServerCall
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.rpc.wire.metadata import NOTHING
 
-#: Metadata with the receiver's mark.
-TO_METADATA: Final = "orbit-to"
 #: Metadata with the sender's marks, separated by blanks.
 _FROM_METADATA: Final = "orbit-from"
 #: These methods only ask who answers at an address.

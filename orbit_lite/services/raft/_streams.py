@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from orbit_lite.background import create_task, spawn
 from orbit_lite.converters.commands import dump_command, load_command
@@ -33,7 +33,9 @@ from orbit_lite.model import (
     RaftCommand,
     is_kind,
 )
-from orbit_lite.rpc import ClientCall, ServerCall
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc import ClientCall, ServerCall
 
 APPEND, SUBMIT = "/orbit.lite.RaftPeer/Append", "/orbit.lite.RaftPeer/Submit"
 

@@ -34,7 +34,6 @@ from orbit_lite.raft.trust import (
 )
 from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, Metadata, Peer, TransportConfig, deadline_scope
 from orbit_lite.services.raft._streams import APPEND, SUBMIT, RequestStream
-from orbit_lite.services.raft.service import IDENTIFY
 from orbit_proto.orbit import lite
 
 __all__ = ["CALL_BACK", "Lane", "PeerLink", "Purpose", "ask_once", "who_is_at"]
@@ -43,6 +42,10 @@ _log = logging.getLogger("orbit_lite.services")
 
 R = TypeVar("R")
 
+#: The largest message that a tonic server receives; AppendEntries and chunks of snapshots stay below it.
+MAX_RAFT_MESSAGE = 4 * 1024 * 1024
+#: The one question that strangers may ask: who answers here?
+IDENTIFY = "/orbit.lite.RaftPeer/Identify"
 #: Limit on open requests per lane. It is below a server's limit per connection, so that no request has to wait.
 MOST_OPEN = 200
 #: Seconds in which a node must identify itself: when a request waits for that, and when we call it back.

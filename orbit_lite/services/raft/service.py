@@ -24,16 +24,13 @@ from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_n
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
 from orbit_lite.services.callers import check_name, check_voter
 from orbit_lite.services.raft._streams import APPEND, SUBMIT, Reply, Sender, load_append, load_proposal
+from orbit_lite.services.raft.links import IDENTIFY, MAX_RAFT_MESSAGE
 from orbit_lite.services.streaming import ClosingService
 from orbit_lite.telemetry.tracing import untraced
 from orbit_proto.orbit import consensus, lite
 
 __all__ = ["IDENTIFY", "MAX_RAFT_MESSAGE", "RaftServer", "raft_services", "start_raft_server"]
 
-#: The largest message that a tonic server receives; AppendEntries and chunks of snapshots stay below it.
-MAX_RAFT_MESSAGE = 4 * 1024 * 1024
-#: The one question that strangers may ask: who answers here?
-IDENTIFY = "/orbit.lite.RaftPeer/Identify"
 #: Maximum number of distinct refusals, by error and host, that we log.
 MOST_LOGGED = 100
 #: Maximum number of valid introductions that we cache; a peer has one for each of its connections.

@@ -50,8 +50,7 @@ from orbit_lite.raft.trust import Introduction
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.services.raft._streams import Answered, RequestStream, dump_append, dump_proposal
-from orbit_lite.services.raft.links import PeerLink, Purpose
-from orbit_lite.services.raft.service import MAX_RAFT_MESSAGE
+from orbit_lite.services.raft.links import MAX_RAFT_MESSAGE, PeerLink, Purpose
 from orbit_proto.orbit import consensus, lite
 
 __all__ = ["GrpcRaftTransport"]
