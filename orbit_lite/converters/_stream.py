@@ -10,7 +10,7 @@ tests/converters/test_stream.py compares both paths.
 from __future__ import annotations
 
 from functools import lru_cache
-from typing import Final, Self
+from typing import Final
 
 from orbit_lite import codec
 from orbit_lite.codec.wire import Fault, read_int64, read_length, varint
@@ -48,19 +48,6 @@ _INVOCATION = InvocationReason.INVOCATION
 _UNUSUAL = (IndexError, ValueError, Fault, SerializationError)
 
 
-class Encoded(bytes):
-    """The bytes of a MessageProto, as a message class that grpclib accepts, too."""
-
-    __slots__ = ()
-
-    @classmethod
-    def FromString(cls, data: bytes) -> Self:  # noqa: N802  # protobuf's name
-        return cls(data)
-
-    def SerializeToString(self) -> bytes:  # noqa: N802  # protobuf's name
-        return bytes(self)
-
-
 # ---------------------------------------------------------------- writing
 
 
@@ -83,9 +70,9 @@ def write_content(content: Content, attempts: int = 0) -> bytes:
     return _convert(Message(0, content, attempts=attempts))
 
 
-def with_id(message_id: int, fields: bytes) -> Encoded:
+def with_id(message_id: int, fields: bytes) -> bytes:
     """Return a whole message. fields: from `write_route` and `write_content`, in this order."""
-    return Encoded(b"\x08" + varint(message_id % (1 << 64)) + fields if message_id else fields)
+    return b"\x08" + varint(message_id % (1 << 64)) + fields if message_id else fields
 
 
 def _convert(message: Message) -> bytes:

@@ -280,6 +280,14 @@ class ServerCall(Generic[Q, R]):
             raise _undecodable(error) from error
         return decoded
 
+    def _use_bytes(self) -> None:
+        """Receive and send further messages as bytes: for a handler that decodes and encodes them itself."""
+        usual = self._served
+        method = Method.of(self.method.path, self.method, bytes, bytes)
+        is_packed = self._frame is usual.frame_packed
+        self._served = ServedMethod(method, usual.max_size, packed=is_packed, stats=usual.stats)
+        self._frame = self._served.frame_packed or self._served.frame
+
     def _take_ready(self) -> Q:
         """Return a stream's message that has been found already."""
         self.stream.turns -= 1

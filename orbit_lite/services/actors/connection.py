@@ -29,7 +29,7 @@ from orbit_lite._compat import old_calls
 from orbit_lite._runtime.futures import settle
 from orbit_lite.background import create_task
 from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConverter
-from orbit_lite.converters._stream import ORBIT_RS_LIMIT, Encoded, read_request, with_id, write_content, write_route
+from orbit_lite.converters._stream import ORBIT_RS_LIMIT, read_request, with_id, write_content, write_route
 from orbit_lite.converters.presence import fields, int64
 from orbit_lite.errors import (
     ClusterError,
@@ -122,8 +122,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         # We do not use betterproto's generator method `open_stream`: there each answer would wait in a queue and cost a
         # task switch, and the generator would notice the end of the call late.
         mapping = super().__mapping__()
-        handler = mapping[OPEN_STREAM]._replace(func=self.serve_stream, request_type=Encoded, reply_type=Encoded)
-        return mapping | {OPEN_STREAM: handler}
+        return mapping | {OPEN_STREAM: mapping[OPEN_STREAM]._replace(func=self.serve_stream)}
 
     async def serve_stream(self, stream: ServerCall[Any, Any]) -> None:
         """Serve one OpenStream until its client ends or vanishes, or the service has drained.
@@ -191,7 +190,10 @@ class _ServerStream:
         self._places = asyncio.Semaphore(service.max_concurrent)
         self._sending = asyncio.Lock()
         self._is_tonic = "tonic/" in (stream.user_agent or "")
-        self._has_protos = False  # a user's own handler may pass a stream of MessageProto to `serve_stream`
+        # Any other kind of call may have listeners or a codec, which expect a MessageProto.
+        self._has_protos = type(stream) is not ServerCall
+        if not self._has_protos:
+            stream._use_bytes()
         self._recipient: NodeId | None = None  # of the last answer, whose route the next answer most likely shares
         self._route = write_route(service.node_id, Unicast(None))
         self._has_read_all = False
@@ -236,7 +238,6 @@ class _ServerStream:
             with suppress(Internal):  # an interceptor may have sent them
                 await self._stream.send_initial_metadata()
             async for received in self._stream:
-                self._has_protos = type(received) is not Encoded
                 usual = None if self._has_protos else read_request(received)
                 if usual is None:
                     await self._convert(received if self._has_protos else _decode(received))
@@ -325,7 +326,7 @@ class _ServerStream:
             apology = write_error(SerializationError(f"the answer cannot be sent: {error.message}"))
             await self._send(self._answer(message_id, recipient, apology))
 
-    def _answer(self, message_id: int, recipient: NodeId | None, content: Content) -> Encoded | MessageProto:
+    def _answer(self, message_id: int, recipient: NodeId | None, content: Content) -> bytes | MessageProto:
         if recipient is not self._recipient:
             self._route = write_route(self._service.node_id, Unicast(recipient))
             self._recipient = recipient
@@ -334,10 +335,10 @@ class _ServerStream:
             raise ResourceExhausted(f"it has {len(answer):,} bytes, and Orbit-RS reads at most 4 MiB")
         return _decode(answer) if self._has_protos else answer
 
-    def _send_in_batch(self, answer: Encoded | MessageProto) -> bool:
+    def _send_in_batch(self, answer: bytes | MessageProto) -> bool:
         """Let an answer leave in one write with others. Return False if it has to wait."""
         call = self._stream
-        if type(call) is not ServerCall:
+        if self._has_protos:
             return False
         # Turns keep a loop from starving other tasks. Only the reader is such a loop, so an answer uses none.
         turns = call.stream.turns
@@ -347,7 +348,7 @@ class _ServerStream:
         finally:
             call.stream.turns = turns
 
-    async def _send(self, answer: Encoded | MessageProto) -> None:
+    async def _send(self, answer: bytes | MessageProto) -> None:
         async with self._sending:
             await self._stream.send_message(answer)
 

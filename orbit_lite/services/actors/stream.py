@@ -34,7 +34,6 @@ from orbit_lite.converters import ConnectionInfoResponseConverter, MessageConten
 from orbit_lite.converters._stream import (
     ID_SIZE,
     ORBIT_RS_LIMIT,
-    Encoded,
     read_response,
     with_id,
     write_content,
@@ -289,13 +288,14 @@ class InvocationStream:
 
     async def _converse(self) -> OrbitError:
         """Run one stream from its opening to its end. Return why it ended."""
-        request = self._channel.request(OPEN_STREAM.path, OPEN_STREAM, Encoded, Encoded)
+        message_type = _message_type(self._channel)
+        request: Any = self._channel.request(OPEN_STREAM.path, OPEN_STREAM, message_type, message_type)
         async with request as stream:
             await stream.send_request()
             self._next_id = 1
             self._is_open = True
             log.debug("= actor stream to %s opened", self.peer)
-            reader, writer = tasks = create_task(self._read(stream)), create_task(self._write(stream))
+            reader, writer = tasks = create_task(self._read(stream)), create_task(self._write(stream, message_type))
             try:
                 await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
                 if not reader.done():  # it may still have to read answers that have arrived
@@ -307,9 +307,8 @@ class InvocationStream:
                     task.cancel()
                 await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _write(self, stream: Any) -> OrbitError:
+    async def _write(self, stream: Any, message_type: type) -> OrbitError:
         """Send the queue, as fast as answers and flow control allow, until sending fails or the stream is closed."""
-        send_in_batch = getattr(stream, "_send_if_room", lambda _: False)  # grpclib's calls lack it
         while True:
             while not self._queue or len(self._pending) >= self._max_in_flight:
                 if self._is_closed:
@@ -324,7 +323,9 @@ class InvocationStream:
             self._pending[call.message_id] = call
             try:
                 message = with_id(call.message_id, call.fields)
-                if not (self._queue and send_in_batch(message)):
+                if message_type is MessageProto:
+                    await stream.send_message(MessageProto.FromString(message))
+                elif not (self._queue and stream._send_if_room(message)):
                     await stream.send_message(message)
                 call.is_sent = True
             except ResourceExhausted as error:
@@ -338,7 +339,8 @@ class InvocationStream:
 
     async def _read(self, stream: Any) -> OrbitError:
         try:
-            async for data in stream:
+            async for message in stream:
+                data = bytes(message)
                 self._take(*(read_response(data) or _convert(data)))
         except OrbitError as error:
             return error
@@ -427,6 +429,12 @@ class _LargeStream(InvocationStream):
         return refusal.at(peer=self.peer, method=call.method)
 
 
+def _message_type(channel: Channel | PooledChannel) -> type:
+    """Return `bytes`, which is faster, unless the channel may have listeners or a codec, which expect messages."""
+    is_plain = type(channel) is PooledChannel or (type(channel) is Channel and channel._events is None)
+    return bytes if is_plain else MessageProto
+
+
 def _too_large(call: _Call, reason: str) -> ResourceExhausted:
     size = len(with_id(call.message_id, call.fields))
     return ResourceExhausted(
@@ -437,7 +445,7 @@ def _too_large(call: _Call, reason: str) -> ResourceExhausted:
 def _convert(data: bytes) -> tuple[int, Content | ConversionError]:
     """Return the id of any answer, with its content or why that is invalid. Raises Internal if it is no message."""
     try:
-        state = fields(MessageProto.FromString(bytes(data)))
+        state = fields(MessageProto.FromString(data))
     except SerializationError as error:
         # Not this error itself, which would say that no call on the stream has run.
         raise Internal(f"an answer cannot be decoded: {error.message}", executed=Executed.MAYBE) from error

@@ -3,9 +3,10 @@
 import asyncio
 import json
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
+from grpclib.events import RecvMessage, SendMessage, listen
 
 from orbit_lite import (
     ActorContext,
@@ -173,6 +174,28 @@ async def test_another_peer_takes_a_large_request_and_closing_ends_it(connect, u
     with pytest.raises(ConnectionLost):
         await waiting
     await until(lambda: not service.in_flight)
+
+
+@pytest.mark.parametrize("side", ["server", "channel"])
+async def test_listeners_read_and_change_the_messages_of_the_stream(serve, stack, side):
+    class Echo:
+        async def handle(self, request, **_):
+            return request.arguments
+
+    async def add_one(event):
+        message = MessageConverter.from_proto(event.message)
+        field = "arguments" if isinstance(message.content, InvocationRequest) else "value"
+        content = replace(message.content, **{field: getattr(message.content, field).replace("]", ",1]")})
+        event.message = MessageConverter.to_proto(replace(message, content=content))
+
+    server = await serve(OrbitConnectionService(NodeId("n1"), Echo()))
+    channel = await stack.enter_async_context(Channel("127.0.0.1", server.port))
+    for event in (RecvMessage, SendMessage):
+        listen(server if side == "server" else channel, event, add_one)
+    stream = InvocationStream(channel)
+    stack.push_async_callback(stream.close)
+    calls = (stream.invoke(InvocationRequest(REMOTE, "echo", "[0]"), timeout=30) for _ in range(5))
+    assert await asyncio.gather(*calls) == ["[0,1,1]"] * 5
 
 
 async def test_a_handler_of_a_user_can_send_its_headers_early(connect):

@@ -101,21 +101,21 @@ class Line:
             raise self._channel.refusals.pop(0)
         self._channel.opened.put_nowait(self)
 
-    async def send_message(self, message: bytes) -> None:
+    async def send_message(self, message: MessageProto) -> None:
         await self.window.wait()
         if self.send_failure is not None:
             raise self.send_failure
-        self.received.put_nowait(MessageConverter.from_proto(MessageProto.FromString(bytes(message))))
+        self.received.put_nowait(MessageConverter.from_proto(message))
 
     async def end(self) -> None:
         self.is_ended = True
         if self._channel.ends:
             self._incoming.put_nowait(None)
 
-    def __aiter__(self) -> AsyncIterator[bytes]:
+    def __aiter__(self) -> AsyncIterator[MessageProto]:
         return self
 
-    async def __anext__(self) -> bytes:
+    async def __anext__(self) -> MessageProto:
         self._is_read = True
         try:
             await self.readable.wait()
@@ -128,7 +128,7 @@ class Line:
             case Exception() as error:
                 raise error
             case proto:
-                return bytes(proto)
+                return proto
 
 
 class Lines:
