@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, cast
 
@@ -25,14 +26,19 @@ from orbit_lite.model import (
     Json,
     Life,
     NodeId,
+    NodeStatus,
+    StringKey,
     TransactionId,
     TransactionOperation,
     TransactionSender,
 )
+from orbit_lite.model._formats import STEPS_TAG
 from orbit_lite.model._rows import RowPage, ScanRows
 from orbit_lite.model.messages import PREPARE
 
 __all__ = ["ActorResource", "HoldingJournal", "connect_two_phase"]
+
+_log = logging.getLogger("orbit_lite.transactions")
 
 #: Seconds between polls for the end of a transaction that holds an actor. They double: it may last for days.
 _LOOK, _LONGEST_LOOK = 0.05, 1.0
@@ -172,8 +178,25 @@ def connect_two_phase(
             if transaction.id not in machine.begun:
                 raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
 
+    def agreed_actor(actor: AddressableReference) -> AddressableReference:
+        """Ignore the sender's kind of key while a member does so.
+
+        Release 0.4.0 would prepare "7" beside 7 for a resent Prepare, and its state machine would fail when both end.
+        """
+        if isinstance(actor.key, StringKey) or actors.registry._declared_kind(actor.addressable_type) is not None:
+            return actor
+        running = (view.node for view in directory.members() if view.node.status is not NodeStatus.STOPPED)
+        if all(node.capabilities.tags.get(STEPS_TAG) not in (None, "3") for node in running):  # 0.4.0 has "3"
+            return actor
+        _log.warning(
+            "enlisted operations on %s go to string keys until all members are upgraded, and have no `compatible_with`",
+            quote(actor.addressable_type),
+        )
+        return AddressableReference(actor.addressable_type, StringKey(str(actor.key)))
+
     driver = TwoPhaseCommit(
         actors.node_id, log, machine, sender, is_alive=is_alive, actors=resource_of, check=check, records=records
     )
+    driver._participants.agreed_actor = agreed_actor
     actors.transactions.commit_outside = lambda operations, own: driver.commit(operations, own=own)
     return driver
