@@ -56,6 +56,21 @@ class Held:
     flaw: str = ""
 
 
+class HeldOutside(Held):
+    """What an attempt holds at an actor of another cluster. Its `change` must not enter this cluster's log."""
+
+    __slots__ = ()
+
+
+def outside_problem(actor: AddressableReference, node_id: NodeId) -> str:
+    """Return why an actor of a partner or of Orbit-RS cannot commit with this cluster, and what to do."""
+    return (
+        f"{quote(str(actor))} lives on {node_id}, outside this cluster, so its method can be neither a "
+        "step nor a call in a transaction. Give the step a function that makes the call (to another orbit-lite "
+        "cluster with an OrbitClient), or use `enlist` in a transaction"
+    )
+
+
 class Tentative(str):
     """The result of a call in a transaction, as JSON text, with what the transaction holds at the actor."""
 

@@ -32,6 +32,12 @@ class Numbered(Account):
     pass
 
 
+@actor("Rates")
+class Rates:
+    async def fee(self) -> int:
+        return 3
+
+
 @actor("Order")
 class Order:
     context: ActorContext
@@ -39,6 +45,10 @@ class Order:
     @workflow
     async def pay(self) -> int:
         return await self.context.step("pay", self.context.actor(Account, 7).credit, 5)
+
+    @workflow
+    async def ask(self) -> int:
+        return await self.context.step("ask", self.context.actor(Rates, 1).fee)
 
 
 @pytest.fixture
@@ -52,11 +62,11 @@ async def clusters(request, tmp_path, reserve_port):
             cluster_id=getattr(request, "param", None) or name,
             port=ports[name],
             partners=[f"{other}@http://127.0.0.1:{port}" for other, port in ports.items()],
-            placement={"Account": "bank", "Numbered": "bank"},
+            placement={"Account": "bank", "Numbered": "bank", "Rates": "bank"},
             actors=actors,
         )
 
-    async with cluster("bank", [Account, Numbered]) as bank, cluster("shop", [Order]) as shop:
+    async with cluster("bank", [Account, Numbered, Rates]) as bank, cluster("shop", [Order]) as shop:
         yield bank, shop
 
 
@@ -157,3 +167,17 @@ async def test_a_step_on_a_partners_actor_fails_and_says_what_to_do(clusters):
     with pytest.raises(OrbitError, match=r"outside this cluster.*use `enlist`"):
         await shop.actor(Order, "1").pay()
     assert await balances(bank, 7) == [0]
+
+
+@pytest.mark.parametrize("clusters", ["default"], indirect=True)
+async def test_a_partners_actor_takes_part_unless_its_state_would_enter_our_log(clusters):
+    async def credit(cents):
+        return await shop.actor(Account, 7).credit(cents)
+
+    bank, shop = clusters
+    await bank.actor(Account, 7).credit(4)
+    assert await shop.actor(Order, "1").ask() == 3
+    assert await shop.transact(credit, 0) == 4
+    with pytest.raises(TransactionAborted, match="use `enlist`"):
+        await shop.transact(credit, 1)
+    assert await balances(bank, 7) == [4]

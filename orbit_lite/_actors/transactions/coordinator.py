@@ -15,6 +15,7 @@ from dataclasses import replace
 from orbit_lite.errors import Executed, InternalError, TimeoutError, TransactionAborted, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Held, NodeId, Outcome, TransactionContext
 from orbit_lite.model._limits import transaction_problem
+from orbit_lite.model.participation import HeldOutside, outside_problem
 from orbit_lite.model.records import NestedTransaction
 
 __all__ = ["CANCELLED", "Coordinator", "Signal", "State"]
@@ -79,6 +80,8 @@ class Coordinator:
         self.homes: dict[NodeId, int] = {}
         self._held: dict[AddressableReference, Held] = {}
         self._open_calls = 0
+        #: Why the attempt must not write to the log, although it may end as a read; empty: it may write.
+        self.write_problem = ""
         #: The nested transactions with ids. The result of one that has not ended is empty.
         self.nested: dict[str, NestedTransaction] = {}
 
@@ -140,6 +143,8 @@ class Coordinator:
         change = held.change
         if change is None:
             return
+        if isinstance(held, HeldOutside):
+            self.write_problem = outside_problem(change.actor, held.home)
         known = self._held.get(change.actor)
         if known is None or known.change is None:
             self._held[change.actor] = held

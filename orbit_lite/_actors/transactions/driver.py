@@ -523,6 +523,9 @@ class LocalRun:
         if self._enlisted is not None and self._coordinator.is_running:
             is_commit = has_ids or bool(self.outside) or self._coordinator.has_changed
             self._coordinator.hold(self._enlisted.written(is_commit=is_commit))
+        problem = self._coordinator.write_problem
+        if problem and (has_ids or self.save or self.outside or self._coordinator.has_changed):
+            self._coordinator.spoil(problem)
         changes = self._coordinator.propose(result)
         if self.outside:
             proposal = create_task(self._commit_outside(changes))

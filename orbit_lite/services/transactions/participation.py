@@ -19,7 +19,15 @@ from orbit_lite.converters.participation import (
 )
 from orbit_lite.converters.presence import build, each, fields, flag, optional, required, text
 from orbit_lite.converters.records import actor_to_text, change_from_proto, change_to_proto
-from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, Status, TransactionAborted, quote
+from orbit_lite.errors import (
+    ClusterError,
+    ConfigurationError,
+    InternalError,
+    OrbitError,
+    Status,
+    TransactionAborted,
+    quote,
+)
 from orbit_lite.model import (
     Change,
     Held,
@@ -32,6 +40,7 @@ from orbit_lite.model import (
     Trail,
     TransactionContext,
 )
+from orbit_lite.model.participation import HeldOutside, outside_problem
 from orbit_lite.rpc import Channel, ConnectionPool, PooledChannel, ServerCall, Unimplemented, current_deadline
 from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
@@ -128,12 +137,8 @@ def _from_detail(detail: object) -> object:
     return detail
 
 
-def _outside(request: InvocationRequest, node_id: NodeId) -> ConfigurationError:
-    return ConfigurationError(
-        f"{quote(str(request.reference))} lives on {node_id}, outside this cluster, so its method can be neither a "
-        "step nor a call in a transaction. Give the step a function that makes the call (to another orbit-lite "
-        "cluster with an OrbitClient), or use `enlist` in a transaction"
-    )
+def _held_outside(held: Held) -> HeldOutside:
+    return HeldOutside(held.home, held.lock, held.change, held.turn, held.flaw)
 
 
 class TransactionPeers:
@@ -164,19 +169,25 @@ class TransactionPeers:
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
         """See OtherCoordinators."""
-        if self._is_outside(node_id):
-            raise _outside(request, node_id)
+        is_outside = self._is_outside(node_id)
         stub = lite.TransactionPeerStub(await self._channel(node_id))
         try:
             call = TransactedCallConverter.to_proto(request, attempts)
             reply = await stub.take_part(call, timeout=timeout, metadata=caller_metadata())
         except OrbitError as error:
-            if error.orb_code == Unimplemented.orb_code:  # an actor that lacks the method has another code
-                raise _outside(request, node_id) from error
+            lacks_service = error.orb_code == Unimplemented.orb_code  # an actor that lacks the method has another code
+            has_other_name = is_outside and isinstance(error, ClusterError) and "this is cluster" in error.message
+            if lacks_service or has_other_name:
+                raise ConfigurationError(outside_problem(request.reference, node_id)) from error
             error.details = tuple(_from_detail(detail) for detail in error.details)
+            if is_outside:
+                error.details = tuple(_held_outside(item) if isinstance(item, Held) else item for item in error.details)
             take_traceback(error)
             raise
-        return TransactedResultConverter.from_proto(reply)
+        result = TransactedResultConverter.from_proto(reply)
+        if is_outside and isinstance(result, Tentative):
+            result.held = _held_outside(result.held)
+        return result
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
         """See OtherCoordinators."""
