@@ -167,7 +167,9 @@ def connect_two_phase(
         return any(view.node.id == node_id and view.is_active for view in directory.members())
 
     def resource_of(actor: AddressableReference) -> ActorResource | None:
-        return ActorResource(actor, actors, records) if directory.hosts_of(actor.addressable_type) else None
+        name = actor.addressable_type
+        is_hosted = actors.registry.get(name) is not None or directory.hosts_of(name)  # the directory lags at a start
+        return ActorResource(actor, actors, records) if is_hosted else None
 
     async def check(transaction: TransactionId) -> None:
         """Raise OrbitError for a transaction that would hold an actor forever: its coordinator does not know it."""

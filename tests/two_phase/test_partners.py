@@ -181,3 +181,11 @@ async def test_a_partners_actor_takes_part_unless_its_state_would_enter_our_log(
     with pytest.raises(TransactionAborted, match="use `enlist`"):
         await shop.transact(credit, 1)
     assert await balances(bank, 7) == [4]
+
+
+async def test_a_node_prepares_its_own_types_before_its_directory_lists_them(clusters, monkeypatch):
+    bank, shop = clusters
+    await balances(bank, 7)
+    monkeypatch.setattr(bank.directory, "hosts_of", lambda _: ())  # as right after its start
+    await pay(shop, 7)
+    assert await balances(bank, 7) == [1]
