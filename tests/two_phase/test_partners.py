@@ -188,4 +188,5 @@ async def test_a_node_prepares_its_own_types_before_its_directory_lists_them(clu
     await balances(bank, 7)
     monkeypatch.setattr(bank.directory, "hosts_of", lambda _: ())  # as right after its start
     await pay(shop, 7)
+    monkeypatch.undo()  # the actor needs a home again
     assert await balances(bank, 7) == [1]
