@@ -368,6 +368,8 @@ def plain_times(value: T) -> T:
         plain = [plain_times(item) for item in value]
     elif type(value) is tuple:
         plain = tuple(map(plain_times, plain))
+    elif isinstance(value, tuple) and hasattr(value, "_make"):  # a named tuple
+        plain = plain._make(map(plain_times, plain))
     return cast(T, plain)
 
 

@@ -1,6 +1,7 @@
 """Generated enums in Hypothesis, and times with nanoseconds in database drivers."""
 
 import sqlite3
+from collections import namedtuple
 from contextlib import closing
 from dataclasses import make_dataclass
 from datetime import UTC, datetime, timedelta, timezone
@@ -61,6 +62,8 @@ def test_plain_times_reaches_every_time_and_changes_nothing_else(ours):
     assert (type(plain.causes[0].at), type(plain.spans["a"])) == (datetime, timedelta)
     assert (bytes(plain), bytes(received)) == (event(*PLAIN), event(*PRECISE))
     assert repr(plain_times([PRECISE, None])) == repr([PLAIN, None])
+    row = namedtuple("row", "at span")
+    assert repr(plain_times(row(*PRECISE))) == repr(row(*PLAIN))
 
 
 def test_sqlite_stores_a_time_by_the_adapter_of_its_plain_class(monkeypatch):
