@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from hashlib import sha256
 from typing import Any, Final
 
-from orbit_lite._actors.idempotency import call_ids
+from orbit_lite._actors.call_ids import call_ids
 from orbit_lite._actors.threads import Job, current_job
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup

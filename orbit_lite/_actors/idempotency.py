@@ -1,28 +1,19 @@
-"""The ids of calls.
+"""The id of a call that has an idempotency key: "=", a digest of the key, ":", and a digest of method and arguments.
 
-The id of a call that has an idempotency key is "=", a digest of the key, ":", and a digest of method and arguments.
 No other id begins with "=", and a key's own text is never part of one. The call's answer is stored under the whole id,
 and a mark under the part before the colon. A mark without the answer shows that another call has used the key.
 """
 
 from __future__ import annotations
 
-import itertools
 import json
 import re
-import secrets
-from collections.abc import Iterator
 from hashlib import sha256
 
 from orbit_lite._values.arguments import split_stamps
 from orbit_lite._values.changes.stamps import BLANK
 
 _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
-
-
-def call_ids() -> Iterator[str]:
-    """Return an endless supply of globally unique call ids. `Repeats` knows their form."""
-    return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))
 
 
 def keyed_id(key: str, method: str, arguments: str) -> str:

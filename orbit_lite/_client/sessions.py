@@ -14,7 +14,7 @@ from threading import get_ident
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
-from orbit_lite._actors.idempotency import call_ids
+from orbit_lite._actors.call_ids import call_ids
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._client.nodes import Nodes

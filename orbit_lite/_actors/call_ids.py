@@ -1,0 +1,12 @@
+"""The ids that nodes and clients give to calls without an idempotency key."""
+
+from __future__ import annotations
+
+import itertools
+import secrets
+from collections.abc import Iterator
+
+
+def call_ids() -> Iterator[str]:
+    """Return an endless supply of globally unique call ids. `Repeats` knows their form."""
+    return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))
