@@ -374,17 +374,17 @@ class RecordsState(Layers):
             elif failure_in(answers[id]) is None:  # a scheduled call keeps no answer: it is removed or retried
                 self._answered(*delivery)
         for name in change.cancelled:
-            self._cancel(actor, name)
-        for call in change.stored_calls:
-            self._cancel(actor, call[0])
+            if (number := self._number(actor, name)) is not None:
+                self._drop(number)
+        for name, target, method, arguments, due, every in change.stored_calls:
+            if (number := self._number(actor, name)) is not None:
+                self._drop(number)
             self.head.last_number += 1
             self.head.calls += 1
-            self.first_due = min(self.first_due, call[4])
-            stored = lite.RecordedCall(*call, self.head.last_number, at_ms=max(1, call[4]))
-            if call[3][-1:] == COMPUTED:
-                stored.arguments = stored.arguments.removesuffix(COMPUTED)
-                stored.plan_due_ms = stored.plan_ms = stored.due_ms
-            recent.keep(actor, stored)
+            self.first_due = min(self.first_due, due)
+            plan = due if arguments.endswith(COMPUTED) else 0
+            fields = name, target, method, arguments.removesuffix(COMPUTED), due, every, self.head.last_number
+            recent.keep(actor, lite.RecordedCall(*fields, at_ms=max(1, due), plan_due_ms=plan, plan_ms=plan))
 
     def _remember(self, transaction: str, result: str | None, actor: str = "") -> None:
         self.recent.results[transaction, actor] = self._span, self.head.index, result
@@ -415,10 +415,6 @@ class RecordsState(Layers):
         return lite.TransactionOutcome()
 
     # ------------------------------------------------------------ scheduled calls
-
-    def _cancel(self, actor: str, name: str) -> None:
-        if (number := self._number(actor, name)) is not None:
-            self._drop(number)
 
     def _drop(self, number: int) -> None:
         if (stored := self.call(number)) is not None:

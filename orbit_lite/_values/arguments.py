@@ -286,7 +286,7 @@ def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
     if depth <= 0:
         raise SerializationError(f"{name}: nested more than {MAX_DEPTH} levels deep, or within itself")
     if isinstance(value, (list, tuple)):  # PyPy builds a union in Python code
-        return [json_copy(item, name, depth - 1) for item in value]
+        return [item if type(item) is str and item.isascii() else json_copy(item, name, depth - 1) for item in value]
     if isinstance(value, dict):
         copy: dict[str, Json] = {}
         for key, item in value.items():

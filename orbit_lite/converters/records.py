@@ -140,7 +140,7 @@ def _unpack_extras(read: Read) -> tuple[Any, ...]:
 
 def _unpack_call(read: Read) -> tuple[str, str, str, str, int, str]:
     due, size = _CALL.unpack(read(_CALL.size))
-    name, target, method, arguments, every = unpack_texts(read(size))
+    name, target, method, arguments, every = map(bytes.decode, read(size).split(END)[:-1])
     return name, target, method, arguments, due, every
 
 

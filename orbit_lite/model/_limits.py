@@ -79,7 +79,7 @@ def rows_problem(rows: int, size: int) -> str:
     """Return why an actor cannot change so many rows with so many bytes at once, or an empty text."""
     if rows > MOST_ROWS:
         return _past(rows, MOST_ROWS, "rows changed at once")
-    return _past(size, LARGEST_ROWS, "bytes of rows changed at once")
+    return _past(size, LARGEST_ROWS, "bytes of rows changed at once") if size > LARGEST_ROWS else ""
 
 
 def change_problem(change: Change) -> str:

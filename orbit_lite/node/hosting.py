@@ -129,8 +129,8 @@ class Hosting:
         runs = actors._workflows.engine.telemetry = Telemetry(config.trace_ratio)
 
         def all_have(tag: str, other_than: str | None = None) -> bool:
-            values = (view.node.capabilities.tags.get(tag) for view in members() if view.reachable)
-            return all(value not in (None, other_than) for value in values)
+            values = {view.node.capabilities.tags.get(tag) for view in members() if view.reachable}
+            return values.isdisjoint((None, other_than))
 
         steps = allowed_version("steps", STEPS_VERSION, config.compatible_with)
         actors._workflows.engine.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)

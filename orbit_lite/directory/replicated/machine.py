@@ -179,7 +179,7 @@ class DirectoryMachine:
             case Place():
                 reply = self._place(command.reference, command.node_id)
             case Release():
-                reply = self._release(command)
+                reply = Released(was_held=self._release(command.reference, command.node_id, command.epoch))
         return encode_reply(reply)
 
     def _apply_carried(self, index: int, releases: Sequence[str], homes: Sequence[str]) -> None:
@@ -187,7 +187,7 @@ class DirectoryMachine:
         self.index = index
         texts = iter(releases)
         for actor in texts:
-            self._release(Release(actor_from_text(actor), NodeId.parse(next(texts)), int(next(texts))))
+            self._release(actor_from_text(actor), NodeId.parse(next(texts)), int(next(texts)))
         texts = iter(homes)
         for actor in texts:
             self._place(actor_from_text(actor), NodeId.parse(next(texts)))
@@ -279,13 +279,15 @@ class DirectoryMachine:
         self._tell(PlacementChange(self.index, reference, placement))
         return placement
 
-    def _release(self, release: Release) -> Reply:
-        if self._actors.get(release.reference) != ActorPlacement(release.node_id, release.epoch):
-            return Released(was_held=False)
-        del self._actors[release.reference]
-        self._on_node[release.node_id].discard(release.reference)
-        self._tell(PlacementChange(self.index, release.reference, None))
-        return Released(was_held=True)
+    def _release(self, reference: AddressableReference, node_id: NodeId, epoch: int) -> bool:
+        """Forget a home, and return whether the actor had it."""
+        home = self._actors.get(reference)
+        if home is None or (home.node_id, home.epoch) != (node_id, epoch):
+            return False
+        del self._actors[reference]
+        self._on_node[node_id].discard(reference)
+        self._tell(PlacementChange(self.index, reference, None))
+        return True
 
     # ------------------------------------------------------------ snapshots
 

@@ -85,6 +85,9 @@ class _Line:
     def shard_for(self, _: object) -> _Line:
         return self
 
+    def _renew_metadata(self) -> None:
+        """Simulated calls have no metadata."""
+
     def must_resend(self, *_: object) -> bool:
         return False
 
