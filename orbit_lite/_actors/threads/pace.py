@@ -69,8 +69,8 @@ class _Window:
     #: When the kind has last delayed the loop, and when the log has named it.
     blamed: float = -math.inf
     logged: float = -math.inf
-    #: When a job has last computed for longer. A moment's pause after that does not show that it waits.
-    computed: float = -math.inf
+    #: Until when its jobs count as computing. A pause shows that a job waits only if it is far longer than its work.
+    computes_until: float = -math.inf
 
 
 class Pace:
@@ -170,12 +170,12 @@ class Pace:
         delay = min(wait, other_work)  # the rest is due to other processes
         for kind, window in list(self._windows.items()):
             busiest = _busiest_of(window, other_work)
-            if busiest is not None and (busiest.cpu_time() or other_work) >= _LATE:
-                window.computed = now
+            if busiest is not None:
+                window.computes_until = now + min(10 * (busiest.cpu_time() or other_work), _CALM_IF_BLAMED)
             if wait >= _LATE and busiest is not None:
                 _shrink(window, busiest, now, delay)
             elif window.recent:
-                _grow(window, now, computes=busiest is not None or now - window.computed < _CALM_IF_BLAMED)
+                _grow(window, now, computes=now < window.computes_until)
             elif now - window.blamed > _MEMORY:
                 del self._windows[kind]
             elif now - since < _TICK + _LATE or now - window.blamed > _MAX_REST:
