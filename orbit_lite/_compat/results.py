@@ -42,7 +42,7 @@ class AsText:
 
     async def _call(self, *arguments: Any, **named: Any) -> JsonText:
         method = getattr(self._given, self._method)
-        result: JsonText = await method(*arguments, **named)
+        result: JsonText | Any = await method(*arguments, **named)
         if not self._gives_values:
             annotation = str(inspect.get_annotations(method).get("return", ""))
             if annotation.endswith(("JsonText", str(JsonText))):
