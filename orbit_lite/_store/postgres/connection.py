@@ -291,7 +291,7 @@ class Connection:
         sock.settimeout(patience or self.timeout)
         peer = sock.getpeername()  # the host's name may have other addresses
         is_direct = address.sslnegotiation == "direct"
-        with_tls = context and partial(start_tls, context=context, host=host, is_direct=is_direct)
+        with_tls = partial(start_tls, context=context, host=host, is_direct=is_direct) if context else None
         theirs = sock.dup()  # TLS takes a socket over, and `close` needs one
         try:
             secure = with_tls(theirs) if with_tls else None

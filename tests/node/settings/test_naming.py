@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from orbit_lite import OrbitNode
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import NodeId
 from orbit_lite.node import NodeConfig
@@ -62,9 +63,11 @@ def test_state_of_another_node_is_refused_with_the_way_out(tmp_path: Path) -> No
         check_name(tmp_path, ME)
 
 
-def test_a_log_without_a_name_needs_one(tmp_path: Path) -> None:
+async def test_a_log_without_a_name_needs_one(tmp_path: Path) -> None:
     """Earlier versions left such a log, because they did not keep the name."""
-    (tmp_path / "raft").mkdir()
+    async with OrbitNode(port=0, data_dir=tmp_path, node_id=ME):
+        pass
+    (tmp_path / "identity.json").unlink()
     assert identified(NodeConfig(data_dir=tmp_path, node_id=ME)).node_id == ME
     with pytest.raises(ConfigurationError, match="name it with --node-id"):
         identified(NodeConfig(data_dir=tmp_path))

@@ -88,7 +88,7 @@ def test_hosts_and_ports_are_paired(url: str, hosts: list[tuple[str, int]]) -> N
     ("query", "problem"),
     [
         ("sslmod=require", r"unknown parameter sslmod \(did you mean sslmode"),
-        ("pgbouncer=true", "unknown parameter pgbouncer"),
+        ("connection_limit=1", "unknown parameter connection_limit"),
         ("host=a,b&port=1,2,3", "one for each host"),
         ("host=a,b&hostaddr=10.0.0.1", "one hostaddr for each"),
         ("connect_timeout=soon", "connect_timeout"),

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import shutil
 import signal
 import uuid
 from contextlib import asynccontextmanager, closing
@@ -16,6 +17,7 @@ from orbit_lite._store.postgres.upkeep import Upkeep
 from orbit_lite.errors import ConfigurationError, StateUnavailable
 from orbit_lite.model import ChangeSet, LaterCall
 from orbit_lite.records import ACTORS
+from orbit_lite.testing.postgres import LocalPostgres
 from orbit_proto.orbit import lite
 from tests.store.postgres.faults import until
 from tests.store.postgres.test_pooler import pooling
@@ -83,6 +85,23 @@ async def test_a_commit_that_is_given_up_stops_waiting_for_the_standby(postgres,
                 with pytest.raises(StateUnavailable):
                     await commit
                 await until(lambda: not waiting(postgres))
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("postgres")
+async def test_a_commit_is_cancelled_over_tls(authority):
+    issued = authority.issue("orbit://default/database?roles=node")
+    with LocalPostgres(fsync="off") as server:
+        data = server.folder / "data"
+        for source, name in ((issued.certificate, "server.crt"), (issued.key, "server.key")):
+            shutil.copyfile(source, data / name).chmod(0o600)
+            shutil.chown(data / name, data.stat().st_uid)
+        server.sql("ALTER SYSTEM SET ssl = on")
+        async with standby_away(server):
+            with connection_to(f"{server.url}?sslmode=require", 2) as connection:
+                with pytest.raises(StateUnavailable, match="timed out"):
+                    await connection.run(WRITE)
+                await until(lambda: not waiting(server))
 
 
 @pytest.mark.slow
