@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from orbit_lite import Queue, actor, workflow
+from orbit_lite import OrbitNode, Queue, actor, workflow
 from orbit_lite._actors.calls.lifecycle import Lifecycle
 from orbit_lite._actors.queues import actor as queue_actor
 from orbit_lite._actors.queues.batcher import Batcher
@@ -246,3 +246,37 @@ def test_each_launch_has_one_run_under_kills_and_partitions(seed, activations):
         assert not [run async for run in cluster.runs(Job.run)]
 
     cluster.play(scene())
+
+
+@pytest.mark.slow
+async def test_postgresql_needs_one_activation_for_a_run_too(database_url, activations):
+    @actor("Brief")
+    class Brief:
+        @workflow(queue=Queue("q", concurrency=1), keep=5)
+        async def run(self, waits: bool) -> int:
+            return await self.context.wait("never") if waits else 7
+
+    async def until(condition):
+        while not await condition():  # noqa: ASYNC110  # nothing tells of these
+            await asyncio.sleep(0.05)
+
+    async def is_long():
+        return node.actors._workflows.engine.batcher.long_queues
+
+    async def has_run():
+        return activations["a"] and node.actors.view(run.actor) is None
+
+    async def is_deleted():
+        return (await node.actors._shared.records._peek(run.actor)).epoch == UNCLAIMED
+
+    async with OrbitNode(port=0, bind="127.0.0.1", state=database_url, actors=[Brief]) as node:
+        ahead = [await node.launch(node.actor(Brief, key).run, True) for key in (1, 2)]
+        await until(is_long)
+        run = await node.launch(node.actor(Brief, "a").run, False)
+        assert not activations["a"]
+        for other in ahead:
+            await other.terminate()
+        await until(has_run)
+        assert await run.result() == 7
+        await until(is_deleted)
+        assert (activations["a"], await node.actors._shared.records.recorded(run.actor)) == (1, [])
