@@ -27,6 +27,7 @@ from orbit_lite.grpcio._install import missing
 from orbit_lite.grpcio._metadata import pairs_of, text_of
 from orbit_lite.grpcio._options import UNLIMITED, Options, encoding_of
 from orbit_lite.grpcio._threads import Worker, can_wait_for, fulfil, log, shared_loop
+from orbit_lite.http2.http2_config import DefaultLimit
 from orbit_lite.rpc.client.handover import PATIENCE
 from orbit_lite.rpc.method import Cardinality, method_of
 from orbit_lite.rpc.rpc_config import ServerConfig
@@ -46,7 +47,7 @@ def _config_of(options: Options) -> ServerConfig:
         ping_interval=interval if options.number("keepalive_permit_without_calls", 0) else 7200.0,
         ping_interval_with_streams=interval,
         ping_strikes=options.number("http2.max_ping_strikes", 2) or UNLIMITED,
-        reset_burst=10_000,
+        reset_burst=DefaultLimit(10_000),
     )
     return ServerConfig(
         **options.transport(7_200_000),

@@ -12,7 +12,7 @@ stream (MadeYouReset, CVE-2025-8671) have no good reason, so their budget is far
 from __future__ import annotations
 
 from orbit_lite.http2.errors import ConnectionFault, ErrorCode
-from orbit_lite.http2.http2_config import Http2Config
+from orbit_lite.http2.http2_config import DefaultLimit, Http2Config
 
 __all__ = ["Budgets"]
 
@@ -79,7 +79,8 @@ class Budgets:
     def __init__(self, config: Http2Config, now: float) -> None:
         self._config = config
         self._began = now
-        self._resets = _Bucket(max(config.reset_burst, config.max_concurrent_streams), config.reset_rate)
+        cancels = config.max_concurrent_streams if isinstance(config.reset_burst, DefaultLimit) else 0
+        self._resets = _Bucket(max(config.reset_burst, cancels), config.reset_rate)
         self._faults = _Bucket(config.reset_burst, config.fault_rate)
         self._settings = _Bucket(config.settings_burst, _SETTINGS_RATE)
         self._strikes = 0

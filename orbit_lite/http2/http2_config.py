@@ -20,6 +20,12 @@ DEFAULT_WINDOW = 65_535  # RFC 9113 §6.9.2
 LARGEST_WINDOW = (1 << 31) - 1
 
 
+class DefaultLimit(int):
+    """A limit that nobody has set. It may give way where a limit that a program has set must hold."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Http2Config(Config):
     """Settings of one end of a connection."""
@@ -36,9 +42,9 @@ class Http2Config(Config):
     with an equal share as its window, at least 64 KiB. A message that needs more waits until the connection can lend it
     the rest. A single message may exceed the budget."""
 
-    connection_window: int = size(4 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
-    """The initial flow-control window of a whole connection: the bytes that may be on their way. It reopens as they
-    arrive, whether they are read or not."""
+    connection_window: int = size(DefaultLimit(4 * MIB), DEFAULT_WINDOW, LARGEST_WINDOW)
+    """The initial flow-control window of a whole connection. By default it reopens as bytes arrive. If you set it, it
+    reopens as they are read: it then bounds the unread bytes, and unread streams can stop the others."""
 
     largest_window: int = size(16 * MIB, DEFAULT_WINDOW, LARGEST_WINDOW)
     """Largest size to which adaptive_window may raise the windows."""
@@ -71,9 +77,9 @@ class Http2Config(Config):
     frame_timeout: float = seconds(30.0)
     """Time to complete a frame."""
 
-    reset_burst: int = whole(200, 0, 1 << 31)
-    """How many stream resets a connection may have in a burst, beyond what `reset_rate` and `fault_rate` allow. A
-    burst may always cancel `max_concurrent_streams` calls."""
+    reset_burst: int = whole(DefaultLimit(200), 0, 1 << 31)
+    """How many stream resets a connection may have in a burst, beyond what `reset_rate` and `fault_rate` allow. If you
+    set none, a burst may also cancel `max_concurrent_streams` calls."""
 
     reset_rate: float = number(1000.0, 0.0, 1e9)
     """How many unanswered streams a peer may reset each second. Each stream that ends normally allows one more reset. A

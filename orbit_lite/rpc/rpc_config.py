@@ -279,7 +279,8 @@ class ServerConfig(Config):
 
     max_waiting: int = size(MAX_WAITING, 1, 1 << 50)
     """Maximum bytes of requests and replies that wait to be completed or read, on all connections together. Above
-    this, the largest stream on the connection that holds most fails with RESOURCE_EXHAUSTED (CVE-2019-9511)."""
+    this, the largest stream on the connection that holds most fails with RESOURCE_EXHAUSTED (CVE-2019-9511). Large
+    messages may exceed it while their connections make progress."""
 
     max_queue_time: float | None = seconds(1.0, 0.001, 3600.0, none="off")
     """How long calls may wait for the event loop; None = no limit. If calls keep waiting longer, the server refuses the

@@ -216,7 +216,7 @@ async def test_padding_counts_in_the_window(serve: Serve) -> None:
     peer = await attacked.connect()
     await peer.send(open_stream(peer))
     await peer.flood([peer.frame(DATA, PADDED, 1, b"\xff" + b"x" + bytes(255))] * 256)
-    assert (await peer.next(RST_STREAM, GOAWAY)).code == FLOW_CONTROL
+    assert FLOW_CONTROL in {got.code for got in await peer.until_closed() if got.kind in {RST_STREAM, GOAWAY}}
 
 
 async def test_the_window_opens_only_for_what_the_handler_has_read(serve: Serve) -> None:

@@ -217,6 +217,7 @@ async def test_no_handler_starts_while_too_many_answers_wait_and_all_calls_end_t
     assert sorted(ends) == [REFUSED] * 48 + [CANCEL] * 2
 
 
+@pytest.mark.slow
 async def test_clients_that_leave_too_much_waiting_lose_their_calls(serve: Serve) -> None:
     """However many they are: what each may have is no bound for all. The victim goes on."""
     attacked = await serve(max_waiting=3 << 20)
@@ -226,6 +227,8 @@ async def test_clients_that_leave_too_much_waiting_lose_their_calls(serve: Serve
     await peers[3].send(
         peers[3].headers(1, peers[3].request()) + peers[3].data(1, peers[3].message(bytes(60_000))[:-1])
     )
+    while not attacked.server._load.stalled:  # noqa: ASYNC110  # until then they may be prompt readers
+        await asyncio.sleep(0.05)
     for peer in peers:
         await peer.send(peer.frame(PING, 0, 0, b"all read"))
         await peer.next(PING)
@@ -234,6 +237,7 @@ async def test_clients_that_leave_too_much_waiting_lose_their_calls(serve: Serve
     assert 2 << 20 < attacked.server._load.size <= 3 << 20
 
 
+@pytest.mark.slow
 async def test_answers_that_are_too_much_for_the_server_are_dropped(serve: Serve) -> None:
     """Handlers that wait before they answer have all begun when the first answer finds no room."""
     attacked = await serve(max_unsent=1 << 20, max_waiting=3 << 20)

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from orbit_lite.http2.errors import ErrorCode
+from orbit_lite.http2.abuse import Budgets
+from orbit_lite.http2.errors import ConnectionFault, ErrorCode
 from orbit_lite.http2.events import DataReceived, HeadersReceived, RequestReceived, StreamReset
 from orbit_lite.http2.http2_config import Http2Config
 
@@ -175,6 +176,15 @@ def test_data_that_crosses_a_reset_is_no_waste_but_a_flood_of_it_is(client: Wire
     assert not client.connection.has_failed
     hurry(client, lambda w, n: w.data(1, bytes(1 << 16)) * 16, 200)
     assert client.sent[-1].payload[8:] == b"too_many_bytes"
+
+
+@pytest.mark.parametrize("burst", [5, 200])
+def test_a_reset_burst_that_is_set_holds_below_max_concurrent_streams(burst: int) -> None:
+    budgets = Budgets(Http2Config(reset_burst=burst), 0.0)
+    for _ in range(burst):
+        budgets.reset(0.0)
+    with pytest.raises(ConnectionFault):
+        budgets.reset(0.0)
 
 
 def test_refused_streams_do_not_count_as_resets(wire: Callable[..., Wire]) -> None:

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 
 from orbit_lite._runtime import finalizers
 from orbit_lite.errors import Executed
+from orbit_lite.http2 import Http2Config
 from orbit_lite.rpc import Channel, ConnectionPool, ResourceExhausted, Server, ServerConfig, TransportConfig
 from orbit_lite.testing.clock import run, virtual_time
 from tests.rpc.virtual import route_to
@@ -241,6 +242,71 @@ async def test_a_burst_of_unary_calls_waits_for_the_budget_and_one_message_may_e
         assert await asyncio.gather(*[get(channel, MIB) for _ in range(20)]) == [MIB] * 20
         assert await get(channel, 8 * MIB) == 8 * MIB
         assert await Flow(True, 1, 8 * MIB).run(channel) == 8 * MIB
+
+
+class LateRows(Rows):
+    """All handlers have begun before the first reply."""
+
+    async def down(self, call):
+        await asyncio.sleep(0.5)
+        await super().down(call)
+
+
+async def transfer(channel, name, size):
+    """Move one message as fast as the link allows, and return its size."""
+    async with request(channel, name) as call:
+        await call.send_all({"Up": [b"0", bytes(size)], "Down": [b"1 %d 0" % size], "Get": [b"%d" % size]}[name])
+        (reply,) = [reply async for reply in call]
+        return int(reply) if name == "Up" else len(reply)
+
+
+@pytest.mark.parametrize(
+    ("service", "name", "connections", "calls"),
+    [(Rows, "Up", 8, 2), (Rows, "Get", 8, 2), (Rows, "Down", 8, 2), (Rows, "Down", 1, 16), (LateRows, "Down", 1, 3)],
+)
+@virtual_time
+async def test_parallel_transfers_of_prompt_peers_outlast_the_budget(service, name, connections, calls):
+    async with serving(service(), delay=0.4, max_waiting=8 * MIB), AsyncExitStack() as stack:
+        channels = [await stack.enter_async_context(connected()) for _ in range(connections)] * calls
+        sizes = await asyncio.gather(*[transfer(channel, name, 2 * MIB) for channel in channels])
+        assert sizes == [2 * MIB] * len(channels)
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+@virtual_time
+async def test_endless_streams_of_large_rows_all_begin_if_they_fit_the_budget(is_read):
+    async def follow(begun):
+        async with request(channel, "Down") as call:
+            await call.send_message(b"1000000 500000 0", end=True)
+            async for _ in call:
+                begun.set()
+                await asyncio.sleep(1 if is_read else DAY)
+
+    async with serving(max_waiting=8 * MIB), connected() as channel, asyncio.timeout(15), asyncio.TaskGroup() as group:
+        events = [asyncio.Event() for _ in range(6)]
+        readers = [group.create_task(follow(begun)) for begun in events]
+        await asyncio.gather(*[begun.wait() for begun in events])
+        assert all([reader.cancel() for reader in readers])  # noqa: C419  # cancels each
+
+
+@virtual_time
+async def test_a_connection_window_that_is_set_bounds_the_unread_bytes():
+    async def upload():
+        async with request(channel, "Up") as call:
+            await call.send_all([b"45", bytes(100_000)])
+            return int(await call.recv_message())
+
+    http2 = Http2Config(connection_window=200_000, adaptive_window=False)
+    async with serving(http2=http2) as server, connected() as channel, asyncio.timeout(DAY):
+        for is_cancelled in (True, False):
+            uploads = asyncio.gather(*[upload() for _ in range(10)], return_exceptions=True)
+            await asyncio.sleep(10)
+            assert 0 < server._load.size <= 200_000
+            if is_cancelled:
+                uploads.cancel()
+                await asyncio.wait([uploads])
+                uploads.exception()
+        assert await uploads == [100_000] * 10
 
 
 # ---------------------------------------------------------------- endings

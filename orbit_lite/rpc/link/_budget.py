@@ -5,6 +5,9 @@ client has no room for. A client's own requests do not count: its program decide
 
 While the budget fills, peers are slowed down: connections offer smaller windows, and a server starts no handler for a
 client that is behind with its unary replies. Only above the budget does a stream end.
+
+Large messages between prompt peers are on their way and do not wait. A server lets calls with large replies take turns,
+and excuses what turns cannot hold back, until the connection stalls.
 """
 
 from __future__ import annotations
@@ -12,18 +15,35 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable
-from typing import Any, Protocol
+from contextvars import Context
+from typing import Any, NamedTuple, Protocol
 
 from orbit_lite.rpc.link.waiting import PACE, Watchers
 
 #: Bytes of the task and the objects of a served call that waits.
 CALL_BYTES = 8 * 1024
+#: Most calls of a server that wait for their turn.
+MAX_QUEUED = 4096
+#: Seconds between two checks for stalled connections.
+PATIENCE = 2.0
+
+
+class Reply(NamedTuple):
+    """A large reply on its way. original: bytes that its handler holds besides."""
+
+    method: str | None
+    size: int
+    original: int
 
 
 class Holder(Protocol):
     """A stream, as the budget sees it."""
 
     def evict(self, reason: str) -> None: ...
+
+
+#: Most connections hold nothing, and share this instead of their own dicts.
+_EMPTY: dict[Any, Any] = {}
 
 
 class Load:
@@ -34,7 +54,20 @@ class Load:
         on_eviction: called with each stream that is ended.
     """
 
-    __slots__ = ("_on_eviction", "_setting", "backlogs", "evicted", "largest", "limit", "size", "tight")
+    __slots__ = (
+        "_is_watching",
+        "_on_eviction",
+        "_setting",
+        "backlogs",
+        "evicted",
+        "largest",
+        "limit",
+        "queued",
+        "size",
+        "stalled",
+        "tight",
+        "turns_from",
+    )
 
     def __init__(
         self, limit: int, setting: str = "max_waiting", on_eviction: Callable[[Any], object] = lambda _: None
@@ -49,21 +82,50 @@ class Load:
         self.evicted = 0
         #: The backlogs that hold something.
         self.backlogs: dict[Backlog, None] = {}
+        #: The backlogs whose large messages made no progress between the last two checks.
+        self.stalled: set[Backlog] = set()
+        #: The size above which calls take turns. It rises with each check, since the streams ahead may never end.
+        self.turns_from = self.tight
+        #: Number of calls that wait for their turn.
+        self.queued = 0
+        self._is_watching = False
         self._setting = setting
         self._on_eviction = on_eviction
 
     def enforce(self) -> None:
         """End streams until the rest fits: the largest, on the connection that holds most, of the peer with most."""
-        while self.size > self.limit:
+        while self.size > self.limit and (liable := self._liable()):
             by_owner: Counter[object] = Counter()
             for backlog in self.backlogs:
                 by_owner[backlog.owner] += backlog.size
-            fullest = max(self.backlogs, key=lambda backlog: (by_owner[backlog.owner], backlog.size))
+            fullest = max(liable, key=lambda backlog: (by_owner[backlog.owner], backlog.size))
             stream = max(reversed(fullest.held), key=fullest.held.__getitem__)  # of equals the newest
             if not self.evicted:
                 asyncio.get_running_loop().call_soon(self._end_turn)
             self.evicted += fullest.held[stream]
             self._evict(fullest, stream)
+
+    def _liable(self) -> list[Backlog]:
+        """Return the backlogs that may lose a stream: only stalled ones if the excess is on its way."""
+        excused = sum(backlog.excused for backlog in self.backlogs if backlog not in self.stalled)
+        return [backlog for backlog in self.backlogs if self.size - excused > self.limit or backlog in self.stalled]
+
+    def _watch(self) -> None:
+        self._is_watching = True
+        moved = {backlog: backlog.moved for backlog in self.backlogs if backlog.excused}
+        asyncio.get_running_loop().call_later(PATIENCE, self._check, moved, context=Context())
+
+    def _check(self, moved: dict[Backlog, int]) -> None:
+        """Find the stalled connections while memory is short. moved: their progress at the last check."""
+        if self.size > self.tight:
+            self.stalled = {backlog for backlog, before in moved.items() if backlog.moved - before < PACE * PATIENCE}
+            self.turns_from = min(self.turns_from + self.limit // 8, self.limit * 7 // 8)
+            self.enforce()
+            self._watch()
+        else:
+            self.stalled, self.turns_from, self._is_watching = set(), self.tight, False
+        for backlog in self.backlogs:
+            backlog.give_turn()
 
     def admit(self, backlog: Backlog, stream: Holder) -> None:
         """Like `enforce`, for a stream that has added a reply.
@@ -71,7 +133,9 @@ class Load:
         Any number of handlers may reply in one turn of the loop. If each reply displaced an older one, all would be in
         memory together. So once an eighth of the budget has been displaced in a turn, the new reply gives way.
         """
-        if self.size > self.limit and self.evicted > self.limit // 8:
+        if self.size > self.tight and not self._is_watching:
+            self._watch()
+        if self.size > self.limit and self.evicted > self.limit // 8 and backlog in self._liable():
             self._evict(backlog, stream)
         self.enforce()
 
@@ -91,7 +155,21 @@ class Backlog(Watchers):
     long, at an eighth of what the budget has left.
     """
 
-    __slots__ = ("_max_unsent", "_next", "_unsent", "held", "is_full", "load", "owner", "size", "taken_at")
+    __slots__ = (
+        "_max_unsent",
+        "_next",
+        "_turns",
+        "_unsent",
+        "held",
+        "is_full",
+        "load",
+        "moved",
+        "owner",
+        "replies",
+        "requests",
+        "size",
+        "taken_at",
+    )
 
     def __init__(self, load: Load, max_unsent: int | None = None) -> None:
         super().__init__()
@@ -99,9 +177,15 @@ class Backlog(Watchers):
         #: The peer's identity or host.
         self.owner: object = None
         #: Bytes by stream, and their sum.
-        self.held: dict[Holder, int] = {}
+        self.held: dict[Holder, int] = _EMPTY
         self.size = 0
         self.is_full = False
+        #: A server's large messages on their way: replies, and the bytes of incomplete requests.
+        self.replies: dict[Holder, Reply] = _EMPTY
+        self.requests: dict[Holder, int] = _EMPTY
+        #: Bytes that have arrived, and that the peer took of waiting messages.
+        self.moved = 0
+        self._turns: dict[asyncio.Future[None], str | None] = _EMPTY
         #: Time of the event loop up to which the peer has kept reading, see `took`.
         self.taken_at = 0.0
         self._max_unsent = max_unsent
@@ -110,6 +194,7 @@ class Backlog(Watchers):
 
     def hold(self, stream: Holder, size: int) -> None:
         """Count `size` more bytes, at least one. The caller must enforce the budget afterwards."""
+        self.held = self.held or {}
         self.held[stream] = self.held.get(stream, 0) + size
         self.size += size
         self.load.size += size
@@ -132,6 +217,61 @@ class Backlog(Watchers):
     def forget(self, stream: Holder) -> None:
         """Free all that a stream holds."""
         self.free(stream, self.size)
+        self.end_request(stream)
+        self.end_reply(stream)
+
+    @property
+    def excused(self) -> int:
+        """Bytes that may exceed the budget: requests, which `max_unfinished` bounds, one reply, and all originals."""
+        replies = self.replies.values()
+        largest = max((reply.size for reply in replies), default=0)
+        return min(self.size, sum(self.requests.values()) + largest + sum(reply.original for reply in replies))
+
+    def busy_methods(self) -> set[str | None]:
+        """Return the methods whose new calls must wait for their turn. No call waits behind a stalled reply."""
+        if self.load.size <= self.load.turns_from or self in self.load.stalled:
+            return set()
+        return {reply.method for reply in self.replies.values()}
+
+    async def wait_for_turn(self, method: str | None) -> None:
+        """Wait until a method is not busy."""
+        turn = asyncio.get_running_loop().create_future()
+        self._turns = self._turns or {}
+        self._turns[turn] = method
+        self.load.queued += 1
+        try:
+            await turn
+        finally:
+            self.load.queued -= 1
+            del self._turns[turn]
+            turn.get_loop().call_soon(self.give_turn)  # after this call's handler has begun
+
+    def give_turn(self) -> None:
+        """Wake the first call whose method is not busy. That call wakes the next."""
+        busy = self.busy_methods()
+        turn = next((turn for turn, method in self._turns.items() if method not in busy), None)
+        if turn is not None and not turn.done():
+            turn.set_result(None)
+
+    def begin_request(self, stream: Holder, size: int) -> None:
+        """Note that a stream waits for the rest of a large request, which takes `size` bytes so far."""
+        self.requests = self.requests or {}
+        self.requests[stream] = size
+
+    def end_request(self, stream: Holder) -> None:
+        """Undo `begin_request`."""
+        self.requests.pop(stream, None)
+
+    def begin_reply(self, stream: Holder, reply: Reply) -> None:
+        """Note that a stream's large reply is on its way."""
+        self.replies = self.replies or {}
+        self.replies[stream] = reply
+
+    def end_reply(self, stream: Holder) -> None:
+        """Note that a stream's reply is no longer on its way. The stream's next reply comes before new calls."""
+        self.replies.pop(stream, None)
+        if self._turns:
+            asyncio.get_running_loop().call_soon(self.give_turn)
 
     def count_reply(self, size: int, *, is_unary: bool) -> None:
         """Note that a reply of `size` bytes begins to wait. A negative size says that it waits no more."""
@@ -155,4 +295,5 @@ class Backlog(Watchers):
 
     def took(self, size: int, now: float) -> None:
         """Note that the peer has read `size` bytes: this gives it a second for each PACE of them."""
+        self.moved += size
         self.taken_at = min(now, self.taken_at + size / PACE)

@@ -24,6 +24,7 @@ from orbit_lite.http2.connection import LAST_STREAM_ID
 from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
+from orbit_lite.http2.http2_config import DefaultLimit
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link._budget import Backlog, Load
@@ -108,6 +109,7 @@ class Connection(asyncio.BufferedProtocol):
         "_transport",
         "_unpacker",
         "backlog",
+        "bounds_unread",
         "ended",
         "ended_well",
         "gives_up_at",
@@ -181,6 +183,8 @@ class Connection(asyncio.BufferedProtocol):
         self.inbox = Inbox(self, self.loop, self.h2, self.outbox)
         #: What the streams hold in memory while they wait.
         self.backlog = Backlog(load or _NO_BUDGET, settings.max_unsent)
+        #: Whether the connection's window reopens only for what was read. Else an unread stream blocks only itself.
+        self.bounds_unread = not isinstance(settings.http2.connection_window, DefaultLimit)
         self._spares_until: float | None = None  # set while the windows are kept small
         self._receipts_due = 0  # see `wait_delivered`
         self._current_at = self.made_at  # up to this time, the loop has read the connection without a rest
@@ -591,16 +595,17 @@ class Connection(asyncio.BufferedProtocol):
         """Handle one event from the peer."""
         if isinstance(event, events.DataReceived):
             self._answers += 1
-            self.h2.took(event.size)  # at once, so that an unread stream blocks only itself
             if isinstance(owner := self.streams.get(event.stream.id), Stream):  # an exchange has no header block yet
                 owner.on_data(event.data, event.size, event.ends)
                 self._mind_budget()
+            else:
+                self.h2.took(event.size)
         elif isinstance(event, events.RequestReceived):
-            self.h2.took(event.size)
             if event.stream.can_send:
                 self._accept(self.adopt(event.stream, event.block, event.data, event.size, event.ends))
                 self._mind_budget()
             else:  # the peer reset it in the same read, so nobody waits for an answer
+                self.h2.took(event.size)
                 self.h2.release(event.stream.id)
         elif isinstance(event, events.ResponsesReceived):
             self._answers += 1

@@ -21,10 +21,10 @@ from orbit_lite.http2.errors import ErrorCode
 from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.context import Peer
-from orbit_lite.rpc.link._budget import CALL_BYTES
+from orbit_lite.rpc.link._budget import CALL_BYTES, MAX_QUEUED, Reply
 from orbit_lite.rpc.link.endings import ConnectionEnded, Ending, StreamReset
 from orbit_lite.rpc.link.outbox import MESSAGE
-from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES, Framed, LongMessage
+from orbit_lite.rpc.wire.framing import LONG, PREFIX, SHORT, SHORT_PREFIXES, Framed, LongMessage
 from orbit_lite.rpc.wire.metadata import Headers
 
 if TYPE_CHECKING:
@@ -105,7 +105,9 @@ class Stream:
             self.has_body = True
             self._data = [(data, size)]
             if size:
-                self.connection.backlog.hold(self, size)
+                self._count_unread(size)
+        elif size:
+            self.connection.h2.took(size)
 
     def on_headers(self, block: HeaderBlock, ends: bool) -> None:
         """Store a header block: the first is the message's head, the second its trailers. ends: nothing follows."""
@@ -122,7 +124,7 @@ class Stream:
         """Store DATA. size: what it counts in flow control, padding included. ends: nothing follows."""
         if data and not self._aborted:  # the budget may end a stream between two events of one read
             self.has_body = True
-            self.connection.backlog.hold(self, size)
+            self._count_unread(size)
             waiting = self._data
             if waiting and len(data) < _SMALL and len(waiting[-1][0]) < _MERGED:
                 before, its_size = waiting[-1]
@@ -131,6 +133,8 @@ class Stream:
                 waiting.append((data, size))
             else:
                 self._data = [(data, size)]
+        else:
+            self.connection.h2.took(size)
         if ends:
             self.receive_ended = True
         if self._waiters:
@@ -179,6 +183,21 @@ class Stream:
         code = ErrorCode.ENHANCE_YOUR_CALM  # stands for RESOURCE_EXHAUSTED
         self.reset(code, StreamReset(code, by_peer=False, reason=reason))
 
+    def _count_unread(self, size: int) -> None:
+        connection = self.connection
+        connection.backlog.hold(self, size)
+        connection.backlog.moved += size
+        if not connection.bounds_unread:
+            connection.h2.took(size)
+
+    def _count_read(self, size: int) -> None:
+        connection = self.connection
+        connection.backlog.free(self, size)
+        if connection.bounds_unread and connection.ended is None:
+            connection.h2.took(size)
+            if connection.h2.out:
+                connection.outbox.sent()
+
     def _wake(self) -> None:
         self.connection.inbox.wake(self._waiters)
         self._waiters = ()
@@ -199,6 +218,11 @@ class Stream:
     def peer(self) -> Peer:
         """The other end of the connection."""
         return self.connection.peer
+
+    @property
+    def _path(self) -> str | None:
+        """The method of a served call."""
+        return None if self.head is None else dict(self.head.fields).get(":path")
 
     @property
     def is_head_only(self) -> bool:
@@ -225,7 +249,7 @@ class Stream:
                 return b""
             await self.wait()
         data, size = self._take()
-        self.connection.backlog.free(self, size)
+        self._count_read(size)
         self.connection.give_back(self.h2, size)
         return data
 
@@ -251,7 +275,7 @@ class Stream:
         if not self._data:
             return None
         taken = self._take()
-        self.connection.backlog.free(self, taken[1])
+        self._count_read(taken[1])
         return taken
 
     def reopen(self, size: int) -> None:
@@ -308,7 +332,7 @@ class Stream:
             return None
         self._data = ()
         if size:
-            self.connection.backlog.free(self, size)
+            self._count_read(size)
         return message
 
     async def share(self) -> None:
@@ -405,12 +429,16 @@ class Stream:
         if connection.settings.client:
             await self._send_in_pieces(message, end)
             return
-        counted = self.hold(size if is_unary else 2 * size)  # a stream's handler still has what it has encoded
+        original = 0 if is_unary else size  # a stream's handler still has what it has encoded
+        if size > LONG:
+            connection.backlog.begin_reply(self, Reply(self._path, size, original))
+        counted = self.hold(size + original)
         connection.backlog.count_reply(size, is_unary=is_unary)
         try:
             await self._send_in_pieces(message, end)
         finally:
             self.free(counted)
+            connection.backlog.end_reply(self)
             connection.backlog.count_reply(-size, is_unary=is_unary)
 
     async def _send_in_pieces(self, message: LongMessage, end: bool) -> None:
@@ -470,6 +498,25 @@ class Stream:
         finally:
             self._leave_senders()
 
+    async def wait_for_turn(self) -> bool:
+        """Let a new served call wait behind large replies of its method. Return False if too many calls wait."""
+        backlog, path = self.connection.backlog, self._path
+        if path not in backlog.busy_methods():
+            return True
+        if backlog.load.queued >= MAX_QUEUED:
+            return False
+        counted = self.hold(self._uncounted)
+        try:
+            await backlog.wait_for_turn(path)
+        finally:
+            self.free(counted)
+        return True
+
+    @property
+    def _uncounted(self) -> int:
+        """Bytes of a small request, which came whole."""
+        return sum(len(data) for data, held in self._data if not held)
+
     async def wait_until_clear(self, code: ErrorCode = ErrorCode.CANCEL, size: int = 0) -> None:
         """Wait while this connection's backlog is full. size: bytes that the call holds. Raises what ended the stream.
 
@@ -478,8 +525,7 @@ class Stream:
         """
         connection = self.connection
         backlog, limit = connection.backlog, connection.settings.stall_timeout
-        size += sum(len(data) for data, held in self._data if not held)  # a small request, which came whole
-        counted = self.hold(size)
+        counted = self.hold(size + self._uncounted)
         try:
             while backlog.is_full and self.failure is None:
                 try:
@@ -544,7 +590,7 @@ class Stream:
         size = sum(size for _, size in self._data)
         self._data = ()
         if size:
-            self.connection.backlog.free(self, size)
+            self._count_read(size)
 
     def _raise_if_closed(self) -> None:
         if self.failure is not None:

@@ -13,7 +13,7 @@ from orbit_lite.errors import Executed
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
 from orbit_lite.rpc.wire.errors import DeadlineExceeded
-from orbit_lite.rpc.wire.framing import MessageReader
+from orbit_lite.rpc.wire.framing import LONG, MessageReader
 
 __all__ = ["Intake"]
 
@@ -63,6 +63,9 @@ class Intake:
             stream.expect(missing)
         if self._due_since is None:
             self._due_since = stream.loop.time()
+        backlog = stream.connection.backlog
+        if self._reader.held + missing > LONG:
+            backlog.begin_request(stream, self._reader.memory)
         counted = stream.hold(self._reader.memory)
         try:
             if await stream.wait(None if limit is None else self._due_since + limit):
@@ -78,4 +81,5 @@ class Intake:
             stream.reopen(0)
             raise
         finally:
+            backlog.end_request(stream)
             stream.free(counted)

@@ -342,6 +342,10 @@ class Server:
             stream.loop.call_later(_CROWDED_TIME, self._crowded.clear)
         self._crowded.add((stream.connection, head.path))
 
+    def _is_crowded(self, stream: Stream) -> bool:
+        head: RequestHead = cast(HeaderBlock, stream.head).memo
+        return self._load.size > self._load.tight and (stream.connection, head.path) in self._crowded
+
     # ---------------------------------------------------------------- calls
 
     def _accept(self, stream: Stream) -> None:
@@ -361,9 +365,7 @@ class Server:
                 self._refuse_with(stream, _DRAINING)
             elif head.timeout == 0.0:
                 self._refuse_with(stream, StatusReply(Status.DEADLINE_EXCEEDED, "no time was given"))
-            elif (
-                self._crowded and self._load.size > self._load.tight and (stream.connection, head.path) in self._crowded
-            ):
+            elif self._crowded and self._is_crowded(stream):
                 self._refuse_with(stream, _CROWDED, head.path)
             elif self.queue.is_due and (shed := self.queue.inspect(stream, block)) is not None:
                 self._refuse_with(stream, shed, head.path)
@@ -437,7 +439,11 @@ class Server:
             enter_call(call)
             for guard in route.guards:
                 guard(call)
-            if stream.connection.backlog.is_full:  # this answer would wait, too; the client may retry a refused stream
+            backlog = stream.connection.backlog
+            if backlog.replies and (not await stream.wait_for_turn() or self._is_crowded(stream)):
+                call.finish(_CROWDED)
+                return
+            if backlog.is_full:  # this answer would wait, too; the client may retry a refused stream
                 await call.wait_for_room(ErrorCode.REFUSED_STREAM)
             if self._extensions is not None and type(call) is not ServerCall:
                 await cast("ExtendedCall", call).run(route.func, self._intercepted)

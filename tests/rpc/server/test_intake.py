@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
 from orbit_lite.errors import Executed
 from orbit_lite.rpc import DeadlineExceeded, Internal
+from orbit_lite.rpc.link._budget import Backlog, Load
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.waiting import PACE
 from orbit_lite.rpc.server.intake import Intake
@@ -27,6 +29,7 @@ class Arriving:
 
     def __init__(self, *sent: tuple[float, bytes], ends: bool = False) -> None:
         self.loop = asyncio.get_running_loop()
+        self.connection = SimpleNamespace(backlog=Backlog(Load(1 << 30)))
         self.sent = list(sent)
         self.is_complete = False
         self.ends = ends
