@@ -17,6 +17,7 @@ CROSS_CUTTING = {
     "interop",
     "interop/js",
     "interop/tonic",
+    "interop/toolchains",
     "raft/processes",
     "release",
     "schema",
