@@ -82,12 +82,10 @@ class _WorkflowAudit:
         """Return whether the run of one of these marks names the wrong queue, or the queue lacks the oldest run."""
         self._checked.intersection_update(marks)
         oldest = min(marks)
-        for number in sorted(marks):
-            if number in self._checked and number != oldest:
-                continue
-            mark = marks[number]
-            run_id = json.loads(mark.arguments)[1]  # the call is ["wake", id]
-            run = await saved_run(self._records, mark.target, run_id)
+        unchecked = {number: marks[number] for number in sorted(marks.keys() - self._checked | {oldest})}
+        # Concurrent reads share their round trips to a database. Each call is ["wake", id].
+        reads = (saved_run(self._records, mark.target, json.loads(mark.arguments)[1]) for mark in unchecked.values())
+        for (number, mark), run in zip(unchecked.items(), await asyncio.gather(*reads), strict=True):
             if run is None or run.ticket is None or not run.ticket.is_for(self._queue, actor_to_text(mark.target)):
                 return True
             if number == oldest and not await is_known(self._records, run.ticket):
