@@ -10,6 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 from orbit_lite._store.postgres.address import Address
+from orbit_lite._store.postgres.connection import Conflict
 from orbit_lite._store.postgres.database import Database
 from orbit_lite._store.postgres.moving import move_records, open_store
 from orbit_lite._store.postgres.presence import LEAVE, Profile, row_id
@@ -289,7 +290,8 @@ class SchemaLease:
         run = self._database.reader.run
         # Even with IF NOT EXISTS, CREATE needs a privilege that the user may have lost since the first start.
         if await run("SELECT to_regclass('$schema.lease') IS NULL") == [[True]]:
-            await run(_CREATE)
+            with suppress(Conflict):  # another node was faster
+                await run(_CREATE)
         if await run(_IS_OURS) != [[1]]:
             raise ConfigurationError(f"in {self._database}, the table `lease` belongs to another application")
         await run("INSERT INTO $schema.lease VALUES (1, '', '', 0, 0) ON CONFLICT DO NOTHING")

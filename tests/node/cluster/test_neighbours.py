@@ -5,6 +5,7 @@ import re
 import uuid
 from contextlib import AsyncExitStack
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -16,6 +17,7 @@ from orbit_lite.directory.etcd.keys import member_key
 from orbit_lite.errors import ClusterError, Executed
 from orbit_lite.model import AddressableReference, InvocationRequest
 from orbit_lite.model.shards import shard_id
+from orbit_lite.node.cluster.database import _CREATE
 from tests import needs
 from tests.node.cluster.test_etcd import ready, until
 from tests.store.postgres.faults import link_to
@@ -190,6 +192,25 @@ async def test_a_node_that_the_others_cannot_reach_says_so(start, database_url, 
 
 
 # ---------------------------------------------------------------- ordinary operation
+
+
+async def test_a_replica_starts_without_a_warning_while_another_creates_the_lease(
+    start, postgres, database_url, caplog
+):
+    from pg8000.native import Connection
+
+    schema = database_url.rpartition("=")[2]
+    postgres.sql(f"CREATE SCHEMA {schema}")
+    server = urlsplit(postgres.url)
+    waiting = f"SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'transactionid' AND query ~ '{schema}'"
+    with Connection(server.username, server.hostname, port=server.port, password=server.password) as rival:
+        rival.run("BEGIN")
+        rival.run(_CREATE.replace("$schema", schema))
+        starting = asyncio.create_task(start(database_url))
+        await until(lambda: int(postgres.sql(waiting)))
+        rival.run("COMMIT")
+    await starting
+    assert "durable actors wait" not in caplog.text
 
 
 async def test_the_doctor_misses_no_crashed_node_that_was_replaced(start, database_url, reserve_port):
