@@ -10,6 +10,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
+from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
 from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.messages import QueueOperation
@@ -24,11 +25,13 @@ from orbit_lite._actors.workflows.stops import ask_by_node, stop_run
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._part import Part
 from orbit_lite._runtime.internals import running_loop
-from orbit_lite._values.arguments import split_stamps
+from orbit_lite._values.arguments import KEYWORD, parse_arguments, render_named, split_stamps
+from orbit_lite._values.methods import Method
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
 from orbit_lite.config import suggestion
 from orbit_lite.converters import AddressableReferenceConverter
+from orbit_lite.converters.json_text import load_json
 from orbit_lite.converters.presence import fields, optional, required
 from orbit_lite.errors import (
     ClusterError,
@@ -205,6 +208,8 @@ class Runs(lite.RunsBase):
         hosted = self._system.registry.get(actor.addressable_type)
         if place and hosted and name in hosted.methods and not queue_of(hosted.methods[asked.method]):
             raise ParseError(f"`{asked.method}` has no queue, so it takes neither a queue key nor a priority")
+        if arguments.lstrip().startswith("{"):
+            arguments = _by_keyword(arguments, hosted.methods.get(asked.method) if hosted else None)
         try:
             view = cast(Any, await self._system.invoke(actor, name, [id, arguments, place]))
         except OrbitError as error:
@@ -291,6 +296,15 @@ def _log_request(what: str) -> None:
     call = current_call()
     operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
     _log.warning(f"operator {quote(operator)} asks to {what}")
+
+
+def _by_keyword(text: str, workflow: Method | None) -> str:
+    """Return the arguments of a run for a JSON object. workflow: None if this node lacks it. Raises OrbitError."""
+    keywords = cast(dict[str, Json], load_json("arguments", text))
+    arguments = render_named(list(keywords.values()), tuple(KEYWORD + name for name in keywords))
+    if workflow is not None:  # the actor would take a misspelled name for one of newer code, and pause the run
+        binding_for(workflow, parse_arguments(arguments))
+    return arguments
 
 
 def _actor(message: Any) -> AddressableReference:

@@ -262,6 +262,7 @@ def _change(done: str, *, actor: AddressableReference, id: str, node: Remote, as
 @click.option(
     "--keys", type=UserPath(allow_dash=True), metavar="FILE", help="In place of KEY: one key a line, or - for stdin."
 )
+@click.option("--keywords", metavar="JSON", help="In place of ARGS: an object with the arguments by name.")
 @click.option("--queue-key", default="", metavar="KEY", help="The key to which the queue's per-key limits apply.")
 @click.option(
     "--priority", type=WholeNumber(-(_MOST // 2), _MOST // 2), default=0, help="In the queue, higher goes first."
@@ -274,6 +275,7 @@ def start(
     key_kind: str,
     id: str,
     keys: Path | None,
+    keywords: str | None,
     queue_key: str,
     priority: int,
     node: Remote,
@@ -290,8 +292,10 @@ def start(
     )
     if not call:
         raise click.UsageError("METHOD is missing")
+    if keywords is not None and (call[1:] or not isinstance(argument(keywords), dict)):
+        raise click.UsageError("--keywords takes a JSON object with all arguments, in place of ARGS")
     actors = [actor_of(actor_type, name, key_kind) for name in names]
-    arguments, runs = json.dumps([*map(argument, call[1:])], ensure_ascii=False), []
+    arguments, runs = keywords or json.dumps([*map(argument, call[1:])], ensure_ascii=False), []
 
     async def send(stub: lite.RunsStub) -> None:
         for actor in actors:

@@ -4556,7 +4556,7 @@ class StartRunRequest(_orbit.Message):
     """The workflow's name."""
 
     arguments: str = _orbit.field(3, 'string')
-    """A JSON array. Empty means none."""
+    """A JSON array, or an object of keywords. Empty means none."""
 
     id: str = _orbit.field(4, 'string')
     """If the actor has a run of this id, nothing starts, and the answer describes that one. Empty means a new id."""
