@@ -15,11 +15,23 @@ from tests.actors.workflows.control.deploys import shop_v1, shop_v2
 PATIENCE = 150
 
 
-async def restart_with_new_code(node):
+async def drain(node):
     os.kill(node.pid, signal.SIGTERM)
     await node.wait()
+
+
+async def start_with_new_code(node):
     node._options = [shop_v2.__name__ if option == shop_v1.__name__ else option for option in node._options]
     await node.start()
+
+
+async def until_a_step_waits_for_an_old_node(client):
+    async with asyncio.timeout(PATIENCE):
+        while True:
+            async for run in client.runs(shop_v2.Order.fulfil, status="waiting"):
+                if "has other code" in (await run.status()).problem:
+                    return
+            await asyncio.sleep(1)
 
 
 @pytest.fixture(params=["raft", "postgres"])
@@ -37,7 +49,9 @@ async def nodes(request, tmp_path):
                 node._options = ("--node-id", name, "--state", url, "--directory", url)
             node._options += ("--insecure", "--http-port", "off", "--actors", shop_v1.__name__)
             nodes.append(node)
-            await node.start()
+            if name == "a":
+                await node.start()
+        await asyncio.gather(*(node.start() for node in nodes[1:]))
         yield nodes
     finally:
         await asyncio.gather(*(node.kill() for node in nodes))
@@ -48,12 +62,17 @@ async def nodes(request, tmp_path):
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(sys.platform == "win32", reason="it drains nodes by SIGTERM")
 async def test_no_launch_or_run_fails_and_no_step_repeats(nodes, tmp_path):
+    first, second, third = nodes
+
     async def roll():
-        first, second, third = nodes
-        # The first new node has 20 seconds to reach the patched steps. Its restart leaves those runs to old nodes.
-        for seconds, node in (5, first), (20, first), (3, second), (3, third):
-            await asyncio.sleep(seconds)
-            await restart_with_new_code(node)
+        await asyncio.sleep(3)  # so that the first drain meets running steps
+        await drain(first)
+        await start_with_new_code(first)
+        await until_a_step_waits_for_an_old_node(client)
+        for node in first, second:  # the restart of the only new node leaves its patched runs to old nodes
+            await drain(node)
+            await start_with_new_code(node)
+        await drain(third)
 
     async with OrbitClient([node.url for node in nodes]) as client:
         launches = []
@@ -64,6 +83,7 @@ async def test_no_launch_or_run_fails_and_no_step_repeats(nodes, tmp_path):
                 order = client.actor((shop_v1, shop_v2)[number % 2].Order, number // 2)
                 launches.append(group.create_task(client.launch(order.fulfil, number, notify=True)))
                 await asyncio.wait([rolling], timeout=0.7)
+            await start_with_new_code(third)
 
         effects = []
         patched = set()

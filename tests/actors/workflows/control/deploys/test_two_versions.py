@@ -11,7 +11,7 @@ import pytest
 from orbit_lite import InvocationFailed, actor, in_subprocess, step_key, workflow
 from orbit_lite._actors.workflows.replay.identity import twins
 from orbit_lite._actors.workflows.replay.requests import Request
-from orbit_lite.testing import MemoryNode, virtual_time
+from orbit_lite.testing import MemoryNode, simulate, virtual_time
 from tests.actors.workers.functions import key_after_crash
 
 
@@ -311,6 +311,29 @@ async def test_a_step_that_has_not_read_its_key_is_retried_with_other_arguments(
     await run.retry()
     await run.result(100)
     assert await node.cents("a") == 50
+
+
+@simulate(seeds=1)
+async def test_a_key_that_an_actor_on_another_node_has_read_pauses_the_retry(cluster):
+    @actor("Payroll")
+    class Payroll:
+        async def pay(self, payee: str) -> None:
+            raise ValueError(f"{payee} has no account for the payment {step_key()}")
+
+        @workflow
+        async def pay_first(self) -> None:
+            await self.context.step("pay", self.context.actor(Payroll, "bank").pay, payees[0])
+
+    cluster.register(Payroll)
+    for number in range(6):  # some of these actors are not on the bank's node
+        payees = ["ann", "bob"]
+        run = await cluster.launch(cluster.actor(Payroll, number).pay_first)
+        with pytest.raises(InvocationFailed, match="ValueError"):
+            await run.result()
+        payees.remove("ann")
+        await run.retry()
+        await asyncio.sleep(1)
+        assert await run.status() == "paused"
 
 
 @pytest.mark.slow
