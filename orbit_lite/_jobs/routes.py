@@ -52,7 +52,9 @@ class Route(NamedTuple):
 
 def refuse_blocking() -> None:
     """Raise ConfigurationError in a coroutine."""
-    refuse_coroutines("await the asynchronous method, such as `launch` in place of `launch_sync`")
+    refuse_coroutines(
+        "await the asynchronous method, such as `launch` in place of `launch_sync`, or Django's `aenqueue`"
+    )
 
 
 @cache

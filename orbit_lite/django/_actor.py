@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from inspect import iscoroutinefunction
 from typing import Any, ClassVar, cast
 
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.tasks import Task, TaskContext, TaskResult
 from django.tasks.signals import task_finished, task_started
 
@@ -20,6 +22,7 @@ from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.states import RunState, StepState
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.execution.step_calls import StepCall
+from orbit_lite._runtime.django import close_connections
 from orbit_lite._runtime.program import LOADED_WITH
 from orbit_lite._values.arguments import parse_arguments
 from orbit_lite._values.methods import read_only
@@ -186,12 +189,29 @@ async def _await_task(owner: TaskActor, call: Call) -> Any:
     if not _is_first_attempt():
         _, _, failures = await _saved_rows(owner.host)
     progress = _Progress(owner, call, failures)
-    await task_started.asend_robust(progress.sender, task_result=progress.started)
-    try:
-        result = progress.succeed(await progress.call())
-    except (Exception, SystemExit) as error:
-        if progress.is_last:
-            await task_finished.asend_robust(progress.sender, task_result=progress.fail(error))
-        raise
-    await task_finished.asend_robust(progress.sender, task_result=result)
+    async with _own_thread():
+        await task_started.asend_robust(progress.sender, task_result=progress.started)
+        try:
+            result = progress.succeed(await progress.call())
+        except (Exception, SystemExit) as error:
+            if progress.is_last:
+                await task_finished.asend_robust(progress.sender, task_result=progress.fail(error))
+            raise
+        await task_finished.asend_robust(progress.sender, task_result=result)
     return progress.attempt
+
+
+@asynccontextmanager
+async def _own_thread() -> AsyncIterator[None]:
+    """Give the block its own thread for `sync_to_async` and the ORM, as Django does for an ASGI request.
+
+    Signals need that thread, too. If it were shared, a slow query would hold up the async tasks of all queues.
+    """
+    stack = AsyncExitStack()
+    await stack.enter_async_context(ThreadSensitiveContext())
+    try:
+        yield
+    finally:
+        await asyncio.shield(sync_to_async(close_connections)())
+        # asgiref 3.9 blocks the loop here until the thread is idle. So a cancelled wait leaves it to the collector.
+        await stack.aclose()

@@ -6,12 +6,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
+from django.db.backends.sqlite3.base import DatabaseWrapper
 from django.tasks import default_task_backend, signals, task
 from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 from django.utils import timezone
 
-from orbit_lite import AddressableNotFound, WorkflowCancelled
+from orbit_lite import AddressableNotFound, ConfigurationError, WorkflowCancelled
 from orbit_lite.django import Backend, setup
 from orbit_lite.testing import virtual_time
 from store import tasks
@@ -112,6 +113,20 @@ def test_a_traceback_names_the_line_of_the_task(node):
 def test_a_task_enqueues_a_task(node):
     result_id = finished(tasks.forward.enqueue(4)).return_value
     assert finished(tasks.add.get_result(result_id)).return_value == [5]
+
+
+def test_each_async_task_has_its_own_thread_and_closes_its_connection(node, monkeypatch):
+    closed = set()
+    monkeypatch.setattr(DatabaseWrapper, "close", lambda connection: closed.add(connection.connection))
+    results = [tasks.meet.enqueue(), tasks.meet.enqueue()]
+    assert [finished(result).status for result in results] == ["SUCCESSFUL"] * 2
+    assert len(closed) == 2
+
+
+@virtual_time
+async def test_enqueue_in_a_coroutine_points_to_aenqueue(node):
+    with pytest.raises(ConfigurationError, match="`aenqueue`"):
+        tasks.add.enqueue(1)
 
 
 def test_wrong_ids_and_arguments(node):

@@ -1,6 +1,8 @@
 import asyncio
 import sys
+import threading
 
+from asgiref.sync import sync_to_async
 from django.db import connection
 from django.tasks import task
 
@@ -67,3 +69,12 @@ async def stubborn_async(context, attempts):
 @task
 def forward(number):
     return add.enqueue(number).id
+
+
+meeting = threading.Barrier(2, timeout=20)
+
+
+@task
+async def meet():
+    await sync_to_async(add.func)(1)
+    await sync_to_async(meeting.wait)()
