@@ -23,6 +23,7 @@ A row stays in this table only if its own benchmark costs at least 5 % more with
 | `_actors.state` learns from `_values.snapshot` that a large state has not changed, and from `_values.purity` that a read-only method cannot change it | converts the state, and compares the bytes |
 | `services.actors.peers` forwards calls to a node's last address for 10 ms | asks the directory for each call |
 | `converters.actors` parses our own encoding by position | the parser of protobuf |
+| `converters._stream` reads and writes only the needed fields of the messages on Orbit-RS's stream | `MessageConverter` |
 | `_actors.workflows.activation.host` saves a step, a wait or the end of a run at once if its actor is idle | a turn through the mailbox |
 | `_actors.subscriptions.feed` gives updates directly to a subscriber that waits for them | wakes the subscription's task, which passes them on |
 | `codec._rows` reads and writes a long list of flat messages in one loop | a call for each message |
