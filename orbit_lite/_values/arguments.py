@@ -13,6 +13,7 @@ for its paths. Those releases refuse that.
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Sequence
 from functools import lru_cache
 from json.encoder import encode_basestring
@@ -44,6 +45,8 @@ _NUMBER_NOTES = f"number;{_NOTES}"
 
 #: Begins the notes of a first value that has the names.
 _NAMES = '[[{"names":'
+#: Matches the `type_name` of such a value, up to the end of the names' note.
+_NAMES_IN_TEXT = r'"type_name":"(?:number;)?dynamic;notes=\[\[\{\\"names\\":\[[^]]{1,4096}\]\},(?:\[\]|null)\]'
 #: Begins the name of an argument that has no position.
 KEYWORD = "="
 
@@ -167,6 +170,13 @@ def render_named(args: Sequence[Json], names: Names) -> str:
         return _render(args, names, False)
     texts[0] = f'{{"value":{texts[0]},"type_name":{_type_name_with(names)}}}'
     return f"[{','.join(texts)}]"
+
+
+def size_without_names(text: str) -> int:
+    """Return the bytes of saved arguments that count towards a limit. The names, which we have added, do not."""
+    names = re.search(_NAMES_IN_TEXT, text)
+    added = 0 if names is None else len(names[0].encode()) + len('{"value":,]"}')
+    return len(text.encode()) - added
 
 
 @lru_cache(1_024)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping
 
 from orbit_lite._actors.indexes.filler import ActorKeys
 from orbit_lite._actors.turns.buffer import NO_CHANGES, WriteBuffer
+from orbit_lite._values.arguments import size_without_names
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import ANSWERS_KEPT, MOST_REPEATED, AddressableReference, Change, LaterCall, Life
 from orbit_lite.model._limits import schedule_problem
@@ -79,7 +80,7 @@ class Activation:
         del self._totals[len(self._later) + 1 :]
         calls, size = self._totals[-1]
         if not isinstance(call, str):
-            calls, size = calls + 1, size + len(call.arguments.encode())
+            calls, size = calls + 1, size + size_without_names(call.arguments)
             if problem := schedule_problem(calls, size):
                 raise InvocationFailed.because(problem)
         self._totals.append((calls, size))

@@ -21,7 +21,7 @@ from orbit_lite._admin.data.saved import is_collection
 from orbit_lite._store.dump import Part
 from orbit_lite._store.prepared import PREPARED
 from orbit_lite._text import meant_by, moment
-from orbit_lite._values.arguments import parse_arguments
+from orbit_lite._values.arguments import parse_arguments, size_without_names
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite.errors import InvocationFailed, OrbitError, ParseError, quote
 from orbit_lite.model import Change, LaterCall
@@ -177,7 +177,7 @@ def _check_limits(part: Part, *, has_state: bool) -> None:
     if len({call.name for call in part.calls}) < len(part.calls):
         raise ParseError("two calls have the same name")
     if problem := (part.spaces and change_problem(Change(part.actor, 0, 0, 1, spaces=part.spaces))) or schedule_problem(
-        len(part.calls), sum([len(call.arguments.encode()) for call in part.calls])
+        len(part.calls), sum([size_without_names(call.arguments) for call in part.calls])
     ):
         raise ParseError(problem)
 
