@@ -274,7 +274,7 @@ def test_the_records_of_another_log_are_not_set_aside(moments, tmp_path):
     assert export.losses
 
 
-@pytest.mark.parametrize("text", [b"note-007", b"Account:s:a17", b"booking 033 of a20", b"[7]"])
+@pytest.mark.parametrize("text", [b"note-007", b"Account:s:a17", b"booking 033 of a20", b'[{"value":7'])
 def test_a_changed_byte_is_found_at_the_start(moments, tmp_path, text):
     files = moments["stopped"].files
     changed = files[RECORDS].replace(text, text[:-1] + b"w", 1 if text.startswith(b"Account") else -1)
