@@ -56,7 +56,7 @@ async def launch(node, keys, *args):
 async def skip(monkeypatch, seconds):
     """Let virtual time pass although threads work."""
     with monkeypatch.context() as patch:
-        patch.setattr(threads.pool, "busy_loops", type("Idle", (dict,), {"values": lambda _: ()})())
+        patch.setattr(threads.pool.busy_loops, "values", tuple)
         await asyncio.sleep(seconds)
 
 

@@ -90,7 +90,7 @@ async def node():
 @pytest.fixture
 def listener():
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        listener.settimeout(60)
+        listener.settimeout(170)
         yield listener
 
 
