@@ -72,7 +72,7 @@ _TRANSACTIONS: Final = (Place.CALL, Place.TRANSACTION)
 #: Those of a function that is no `partial`.
 _NO_KEYWORDS: Final[Mapping[str, Any]] = {}
 #: The `Request.function` for a job. It adds nothing to the step's data, so the job's function may be renamed.
-_ANY_JOB: Final = object()
+_ANY_JOB: Final[Any] = object()
 
 
 class _Requested(Pending[Any]):

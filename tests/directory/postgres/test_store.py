@@ -12,7 +12,7 @@ import pytest
 
 from orbit_lite.errors import ClusterError, ConfigurationError, OrbitError
 from orbit_lite.node import NodeConfig
-from orbit_lite.node.cluster._directory_server import connected_store
+from orbit_lite.node.cluster import _directory_server
 from orbit_lite.testing.postgres import LocalPostgres
 
 REFERENCE = Path(__file__).parents[3] / "docs/reference/etcd-keys.md"
@@ -23,7 +23,9 @@ async def connect(database_url):
     async with AsyncExitStack() as stack:
 
         async def connect(url=database_url, lease=60):
-            return await stack.enter_async_context(connected_store(url, NodeConfig(failover_timeout=lease)))
+            server = _directory_server.connect(url, NodeConfig(failover_timeout=lease))
+            stack.push_async_callback(server.close)
+            return server.store
 
         yield connect
 
