@@ -51,7 +51,8 @@ class Clerk:
 
     @workflow
     async def transacted(self) -> None:
-        await self.context.step("work", self.context.transact, self.context.actor(Clerk, "hot").work_long, timeout=7)
+        """The limit has room for one try and an election, but not for the four seconds before a kill, too."""
+        await self.context.step("work", self.context.transact, self.context.actor(Clerk, "hot").work_long, timeout=9)
 
     async def work_here(self) -> None:
         begun[self.context.node_id.key] += 1
