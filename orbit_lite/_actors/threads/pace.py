@@ -7,8 +7,9 @@ So each kind of job has a window, as a TCP connection has: the number of its thr
 while the loop is on time, and halves when the loop was late because of that kind. Half of one is none: then the
 loop catches up before the next job.
 
-Even one such thread can stretch a busy turn of the loop to a second. Nobody can suspend it, but a parser
-makes many objects, so its thread often collects garbage, and there it makes way for a loop that is far behind.
+Even one such thread can stretch a busy turn of the loop to a second. And jobs that first wait and then compute have all
+begun before their window shrinks. So at their `Checkpoints` threads make way for a loop that is far behind. They wait
+in a line, and go on one by one.
 """
 
 from __future__ import annotations
@@ -20,13 +21,12 @@ import os
 import threading
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Final
 
 from orbit_lite._actors.threads.job import Job, Lane, current_job
-from orbit_lite._runtime.pauses import collection_hooks
+from orbit_lite._runtime.checkpoints import Checkpoints
 from orbit_lite.background import note_gil_holder
 
 _log = logging.getLogger("orbit_lite.actors")
@@ -37,8 +37,9 @@ _TICK: Final = 0.02
 _LATE: Final = 0.02
 #: After a wait of so many seconds the loop is far behind, and the log names the kind.
 _NOTABLE: Final = 0.1
-#: Seconds for which a thread makes way at most. It may hold a lock that the loop needs.
-_MAX_WAY: Final = 0.1
+#: Seconds of one nap of the thread that is first in line, and its naps at most. A loop that stays behind stops no job.
+_NAP: Final = 0.005
+_MAX_NAPS: Final = 20
 #: Seconds for which a kind is remembered after it has delayed the loop.
 _MEMORY: Final = 60.0
 #: Seconds for which such a kind rests at most.
@@ -50,9 +51,6 @@ _CALM_IF_BLAMED: Final = 0.5
 _CALM_IF_BOTH: Final = 5.0
 #: Seconds of CPU between two looks from which a job computes.
 _COMPUTING: Final = 0.002
-
-#: `at` is the running thread's CPU time when it has last made way.
-_made_way = threading.local()
 
 
 @dataclass(slots=True)
@@ -82,6 +80,9 @@ class Pace:
 
     def __init__(self, on_growth: Callable[[], None]) -> None:
         self.is_on = False
+        self.checkpoints = Checkpoints(self._make_way_in_line, self._make_way)
+        #: The thread that is first in line holds it.
+        self._line = threading.Lock()
         self._pid = 0
         self._on_growth = on_growth
         self._windows: dict[str, _Window] = {}
@@ -119,7 +120,7 @@ class Pace:
             self._pid = os.getpid()  # in a job's forked child, no loop would catch up
             self._gap = 0.0
             self._look_later(job.loop)
-            collection_hooks().append(self._make_way)
+            self.checkpoints.enable()
 
     def close(self) -> None:
         """Allow everything again."""
@@ -131,30 +132,33 @@ class Pace:
 
     def _stop_looking(self) -> None:
         self._timer = None
-        with suppress(ValueError):
-            collection_hooks().remove(self._make_way)
+        self.checkpoints.disable()
 
-    def _make_way(self, phase: str, _: object) -> None:
-        """In the thread of a job that computes, sleep while the loop is far behind."""
-        if phase != "stop" or not self._is_behind():
-            return
+    def _make_way_in_line(self) -> None:
+        if self._is_in_the_way():
+            with self._line:
+                self._wait_for_loop()
+
+    def _make_way(self) -> None:
+        if self._is_in_the_way():
+            self._wait_for_loop()
+
+    def _is_in_the_way(self) -> bool:
+        """Return whether the running thread works for a paced job, and the loop is far behind."""
         job = current_job.get()
-        if (
-            job is None
-            or job.thread != threading.get_ident()
-            or job.kind not in self._windows
-            or os.getpid() != self._pid
-        ):
-            return
-        if time.thread_time() - getattr(_made_way, "at", 0.0) < _COMPUTING:  # it has hardly computed since
-            return
-        end = time.monotonic() + _MAX_WAY
-        while self._is_behind() and time.monotonic() < end:
-            time.sleep(_TICK / 4)
-        _made_way.at = time.thread_time()
+        return job is not None and job.kind in self._windows and self._lag() > _NOTABLE and os.getpid() == self._pid
 
-    def _is_behind(self) -> bool:
-        return max(self._gap, time.monotonic() - self._looked) > _NOTABLE
+    def _wait_for_loop(self) -> None:
+        """Sleep until the loop is on time, or nobody uses the GIL: the loop may need a lock that this thread holds."""
+        for _ in range(_MAX_NAPS):
+            before = time.process_time()
+            time.sleep(_NAP)
+            is_idle = time.process_time() - before < _NAP / 10
+            if is_idle or self._lag() < _TICK + _LATE:
+                return
+
+    def _lag(self) -> float:
+        return max(self._gap, time.monotonic() - self._looked)
 
     def _look_later(self, loop: asyncio.AbstractEventLoop) -> None:
         self._looked = time.monotonic()

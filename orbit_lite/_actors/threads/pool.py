@@ -184,7 +184,7 @@ class Threads:
             self._serve()
 
     def _serve(self) -> None:
-        with suppress(RuntimeError):  # the loop is closed
+        with self.pace.checkpoints.in_this_thread(), suppress(RuntimeError):  # the loop is closed
             while (job := self._inbox.get()) is not None:
                 job.run()
                 job.loop.call_soon_threadsafe(self._ended, job, context=Context())
