@@ -1,7 +1,7 @@
 """Lets threads that run the user's code call a function of ours now and then, in which they can pause.
 
 Nobody can suspend a thread. But a thread that makes many objects collects garbage, and calls the collector's hooks.
-It should not pause there, nor even lose the GIL: until it goes on, no other thread collects, and so none gets to a hook.
+It should not pause there, nor even lose the GIL: until it goes on, no other thread collects and gets to a hook.
 Any Python code can lose the GIL. So our hooks consist of iterators that are written in C. They only give the thread a
 profile function, which Python calls at the thread's next call or return, and which removes itself.
 """
