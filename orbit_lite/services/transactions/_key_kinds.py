@@ -1,8 +1,9 @@
 """The kinds of the keys in a transaction message, which travel beside it as metadata.
 
-Orbit-RS's messages carry keys as text, in which 7 and "7" look the same. The metadata has one byte for each actor that
-a request names, the number of its `KeyKind`: first for the targets, then for the actors inside the message. It is
-compressed with zlib, so that the largest broadcast stays below any peer's limit for headers. Other peers ignore it.
+Orbit-RS's messages carry keys as text, in which 7 and "7" look the same. The metadata has two bits for each actor that
+a request names, from the low end of each byte: first for the targets, then for the actors inside the message. The last
+kind also holds for all further actors. So the largest broadcast stays below any peer's limit for headers. Other peers
+ignore the metadata.
 
 A receiver takes the kind that the actor's type declares, else the sender's, else it reads the key as a string.
 """
@@ -10,7 +11,6 @@ A receiver takes the kind that the actor's type declares, else the sender's, els
 from __future__ import annotations
 
 import logging
-import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
@@ -22,14 +22,34 @@ from orbit_lite.rpc import current_metadata
 log = logging.getLogger("orbit_lite.services")
 
 KINDS_METADATA = "orbit-key-kinds-bin"
+#: The kinds by their two bits, and the places of those bits in a byte.
+_KINDS = (KeyKind.STRING, KeyKind.INT32, KeyKind.INT64, KeyKind.NONE)
+_SHIFTS = (0, 2, 4, 6)
 #: The most types to warn of, since peers choose their names.
 _MOST_WARNINGS = 1_000
 
 
 def kinds_metadata(targets: Sequence[AddressableReference], message: TransactionMessage) -> dict[str, bytes]:
     """Return the metadata for a request with these targets and this message."""
-    kinds = bytes(actor.key.kind.value for actor in (*targets, *_actors_in(message)))
-    return {KINDS_METADATA: zlib.compress(kinds)}
+    return {KINDS_METADATA: _pack([actor.key.kind for actor in (*targets, *_actors_in(message))])}
+
+
+def _pack(kinds: Sequence[KeyKind]) -> bytes:
+    codes = [_KINDS.index(kind) for kind in kinds]
+    while len(codes) > 1 and codes[-1] == codes[-2]:
+        codes.pop()
+    while len(codes) % len(_SHIFTS):
+        codes.append(codes[-1])
+    starts = range(0, len(codes), len(_SHIFTS))
+    return bytes(sum(codes[start + place] << shift for place, shift in enumerate(_SHIFTS)) for start in starts)
+
+
+def _unpack(packed: bytes, count: int) -> list[KeyKind]:
+    """Return the kinds of so many actors; none if the metadata is empty. Raises ValueError if it is too long."""
+    if (len(packed) - 1) * len(_SHIFTS) >= count:
+        raise ValueError("more kinds than actors")
+    kinds = [_KINDS[byte >> shift & 0b11] for byte in packed for shift in _SHIFTS]
+    return kinds[:count] + kinds[-1:] * (count - len(kinds))
 
 
 class KindReader:
@@ -54,9 +74,9 @@ class KindReader:
             return targets, message
         actors = [*targets, *_actors_in(message)]
         try:
-            kinds = zlib.decompressobj().decompress(packed, len(actors) + 1)
-            actors = [self._with_kind(actor, KeyKind(kind)) for actor, kind in zip(actors, kinds, strict=True)]
-        except (zlib.error, ValueError, ParseError) as error:
+            kinds = _unpack(packed, len(actors))
+            actors = [self._with_kind(actor, kind) for actor, kind in zip(actors, kinds, strict=True)]
+        except (ValueError, ParseError) as error:
             raise ConversionError(KINDS_METADATA, "does not fit the keys in the request") from error
         return actors[: len(targets)], _with_actors(message, actors[len(targets) :])
 

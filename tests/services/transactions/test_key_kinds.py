@@ -1,7 +1,6 @@
 """With their metadata, transaction messages arrive as they were sent."""
 
 import random
-import zlib
 from datetime import UTC, datetime
 
 import pytest
@@ -28,7 +27,7 @@ def received(targets, message, metadata):
         return KindReader(lambda _: None).restore(targets, message)
 
 
-@given(st.lists(st.sampled_from(ACTORS), max_size=4), strategies.transaction_messages())
+@given(st.lists(st.sampled_from(ACTORS), max_size=12), strategies.transaction_messages())
 def test_every_key_keeps_its_kind(targets, message):
     assert received(targets, message, kinds_metadata(targets, message)) == (targets, message)
 
@@ -38,9 +37,7 @@ def test_the_kinds_of_the_largest_broadcast_fit_into_the_headers_of_any_peer():
     assert len(kinds_metadata(targets, COMMIT)[KINDS_METADATA]) < 4096
 
 
-@pytest.mark.parametrize(
-    "packed", [b"no zlib", *map(zlib.compress, [b"", b"\x09", b"\x04", b"\x01\x01"])], ids=bytes.hex
-)
+@pytest.mark.parametrize("packed", [b"", b"\xff", b"\x00\x00"], ids=bytes.hex)
 def test_kinds_that_do_not_fit_are_refused(packed):
     with pytest.raises(ConversionError, match="does not fit"):
         received(ACTORS[:1], COMMIT, {KINDS_METADATA: packed})
