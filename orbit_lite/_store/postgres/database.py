@@ -85,7 +85,7 @@ class Database:
         self._refused_upgrade: tuple[float, OrbitError] | None = None
         self._confirmations = 0
         self._confirming_row = b""
-        self._snapshot_turn = threading.Lock()
+        self._snapshot_turn = threading.BoundedSemaphore(2)  # a long export leaves room for a short one
 
     def connect(self, timeout: float) -> Connection:
         """Return another connection, which the caller closes."""
@@ -93,9 +93,9 @@ class Database:
 
     @contextmanager
     def snapshot(self) -> Iterator[Snapshot]:
-        """Yield the tables as they are now. It needs another connection, so snapshots take turns. Blocks."""
+        """Yield the tables as they are now. It needs another connection, so a third snapshot waits. Blocks."""
         if not self._snapshot_turn.acquire(timeout=_SNAPSHOT_PATIENCE):
-            raise StateUnavailable("this node is still busy with another export or check: ask another node, or wait")
+            raise StateUnavailable("this node is still busy with other exports or checks: ask another node, or wait")
         try:
             with reading(lambda: self.connect(_SNAPSHOT_PATIENCE), self._schema) as snapshot:
                 yield snapshot

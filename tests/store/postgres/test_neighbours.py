@@ -132,9 +132,9 @@ async def test_upgrading_tidying_and_counting_need_no_third_connection(connect, 
 
 async def test_exports_take_turns(connect, monkeypatch):
     _, store = await connect()
-    with store._snapshot(), monkeypatch.context() as patch:
+    with store._snapshot(), store._snapshot(), monkeypatch.context() as patch:
         patch.setattr("orbit_lite._store.postgres.database._SNAPSHOT_PATIENCE", 0)
-        with pytest.raises(StateUnavailable, match="another export"), store._snapshot():
+        with pytest.raises(StateUnavailable, match="other exports"), store._snapshot():
             pass
     with store._snapshot() as snapshot:
         assert list(snapshot.outcomes()) == []
