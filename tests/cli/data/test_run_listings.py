@@ -259,7 +259,7 @@ async def test_a_run_stays_listed_when_it_is_imported_without_a_mark_or_renamed(
 @pytest.mark.slow
 async def test_marks_are_trusted_after_a_restart_but_not_after_a_way_back(tmp_path):
     settings = {"port": 0, "node_id": "one", "data_dir": tmp_path, "actors": [Order]}
-    async with OrbitNode(**settings) as node:
+    async with OrbitNode(**settings, compatible_with="0.4.0") as node:  # later entries would end the way back
         await Shop(node).complete(RUNS_PER_CHECK, 1)
         await Shop(node).until_marked()
     async with OrbitNode(**settings, compatible_with="0.3.0") as node:
