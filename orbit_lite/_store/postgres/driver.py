@@ -255,9 +255,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         """Close the socket's file, too. Else PyPy keeps a descriptor of each failed login until it collects garbage."""
         if (file := self._sock) is None:
             return
-        with suppress(native.Error, OSError):  # the connection has broken
+        # The connection may have broken. PyPy's `ssl` reports a write to a socket that is shut down as RuntimeError.
+        with suppress(native.Error, OSError, RuntimeError):
             super().close()
-        with suppress(OSError):
+        with suppress(OSError, RuntimeError):
             file.close()
 
 
