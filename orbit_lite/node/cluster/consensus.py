@@ -199,7 +199,7 @@ class NodeConsensus(ReplicatedState):
         addresses = founders if self.store.is_empty else config.seed_nodes
         self.transport = GrpcRaftTransport(node_id, addresses, config.transport.connect_timeout, pool=self._node.pool)
         contacts = (*config.join, *config.seed_nodes.values())
-        self._joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
+        self.joining = Joining(self.consensus, self.transport, contacts, settled=self._joined)
         self._joins = JoinHandler(self.consensus, self.transport)
         self._voters = Voters(self.consensus, may_vote=self._may_vote)
         self._eraser = Eraser(self._folder, self.consensus, self.store, self.records, self.directory)
@@ -321,7 +321,7 @@ class NodeConsensus(ReplicatedState):
         self._voters.start()
         self._eraser.start()
         kept = kept_name(self._folder)
-        self._joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
+        self.joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
 
     def _check_formats(self, release: str) -> None:
         """Raise ConfigurationError if the snapshot or the log has entries that a release cannot apply."""
@@ -343,7 +343,7 @@ class NodeConsensus(ReplicatedState):
             steps.push_async_callback(self.transport.close)
             steps.push_async_callback(self.consensus.stop)
             steps.push_async_callback(self._hand_over)
-            steps.push_async_callback(self._joining.close)
+            steps.push_async_callback(self.joining.close)
             steps.push_async_callback(self._voters.close)
             steps.push_async_callback(self._eraser.close)
             steps.push_async_callback(self._disks.close)

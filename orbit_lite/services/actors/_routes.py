@@ -96,10 +96,14 @@ class Routes:
                 await self._directory.refresh()
             await asyncio.sleep(_REFRESH_PAUSE)
 
+    def renew_marks(self) -> None:
+        """Let all further calls carry the present marks."""
+        self.marks.update()
+        self._pool._renew_metadata()
+
     async def _follow(self) -> None:
         while True:
-            self.marks.update()
-            self._pool._renew_metadata()
+            self.renew_marks()
             nodes = [view.node for view in self._directory.members()]
             self.others = [node.url for node in nodes if node.url and node.id != self._node_id]
             before = self._sharded

@@ -45,6 +45,9 @@ class Joining:
     transport: GrpcRaftTransport
     contacts: Sequence[str]
     settled: Callable[[], None]
+    #: The founding of the cluster that lets this node in. The log has it only after a copy, which can take minutes.
+    founding: str = ""
+    on_founding: Callable[[], None] = lambda: None
     _was_member: bool = False
     _tasks: Tasks = field(default_factory=Tasks)
 
@@ -131,6 +134,9 @@ class Joining:
                 continue
             if verdict is None:
                 continue
+            if verdict.founding and verdict.founding != self.founding:
+                self.founding = verdict.founding
+                self.on_founding()
             if verdict.is_settled:
                 is_valid = as_leader or verdict.leader != claim.node_id
                 return "" if is_valid else f"{contact} takes this node for the leader"
