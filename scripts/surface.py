@@ -104,6 +104,8 @@ def signature_of(path: str) -> tuple[Signature, bool]:
     """Return the parameters that a caller sees, and whether the call gives something to await."""
     owner, _, name = path.rpartition(".")
     function = pkgutil.resolve_name(path)
+    if ".well_known." in path and inspect.isclass(function) and hasattr(function.__init__, "_orbit_first"):
+        function()  # a message class gets its real constructor at its first use
     signature = inspect.signature(function)
     if inspect.isclass(cls := pkgutil.resolve_name(owner)) and inspect.isfunction(inspect.getattr_static(cls, name)):
         signature = signature.replace(parameters=list(signature.parameters.values())[1:])
