@@ -127,7 +127,13 @@ def newest_short(session: nox.Session) -> None:
     session.env["ORBIT_FIRST_PYTHON"] = sys.executable
     session.env["HYPOTHESIS_PROFILE"] = "quick"
     run_in_workers(session, "-m", SHORT, *SHORT_ON_NEWEST)
-    session.run("pytest", "--files-with=django6", "-m", "django6 and not slow")
+    run_with_django6(session, "tests/django")
+
+
+def run_with_django6(session: nox.Session, *arguments: str) -> None:
+    """Replace the locked Django, which must also run on Python 3.11, and run the tests marked `django6`."""
+    session.install("django>=6,<7", env={"UV_CONSTRAINT": ""})
+    session.run("pytest", "--files-with=django6", "-m", "django6", *arguments)
 
 
 @nox.session(python=PYTHONS[-1])
@@ -143,10 +149,11 @@ def newest(session: nox.Session) -> None:
         return
     session.env["HYPOTHESIS_PROFILE"] = "quick"  # `tests` and `short` have had all examples
     may_differ = f"(newest or pypy) and not same_everywhere and ({SHORT})"
-    chosen = f"(({QUICK}) or ({may_differ}) or subclassed or django6) and not ({OWN})"
-    run_in_workers(session, "--files-with=quick,smoke,newest,pypy,subclassed,django6", "-m", chosen)
+    chosen = f"(({QUICK}) or ({may_differ}) or subclassed) and not ({OWN})"
+    run_in_workers(session, "--files-with=quick,smoke,newest,pypy,subclassed", "-m", chosen)
     eager = ("--eager-tasks", "--files-with=eager", "-m", f"eager and ({SHORT}) and not hypothesis")
     session.run("pytest", "-n", "auto", *eager)
+    run_with_django6(session)
 
 
 @nox.session
