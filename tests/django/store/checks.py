@@ -117,7 +117,13 @@ def test_a_task_enqueues_a_task(node):
 
 def test_each_async_task_has_its_own_thread_and_closes_its_connection(node, monkeypatch):
     closed = set()
-    monkeypatch.setattr(DatabaseWrapper, "close", lambda connection: closed.add(connection.connection))
+    close = DatabaseWrapper.close
+
+    def note_and_close(connection):
+        closed.add(connection.connection)
+        close(connection)
+
+    monkeypatch.setattr(DatabaseWrapper, "close", note_and_close)
     results = [tasks.meet.enqueue(), tasks.meet.enqueue()]
     assert [finished(result).status for result in results] == ["SUCCESSFUL"] * 2
     assert len(closed) == 2

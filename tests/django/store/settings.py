@@ -1,6 +1,7 @@
 SECRET_KEY = "test"
 INSTALLED_APPS = ["orbit_lite.django", "store"]
-DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+# A file, because Django never closes a connection to a database in memory.
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "store.sqlite3"}}
 QUEUES = ["default", "slow mail"]
 TASKS = {
     "default": {"BACKEND": "orbit_lite.django.Backend", "QUEUES": QUEUES, "OPTIONS": {"concurrency": {"slow mail": 1}}},
