@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from orbit_lite._admin.clients import Clients, ask, members_of
 from orbit_lite._admin.rebalance import Progress, request_rebalance
-from orbit_lite._admin.status.service import AdminClient
+from orbit_lite._admin.status.client import AdminClient
 from orbit_lite.errors import ConnectError, OrbitError, Status, quote
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.raft import ChangeRefused

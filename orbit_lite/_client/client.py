@@ -24,10 +24,6 @@ from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.subscription import Attempt as SubscriptionAttempt
 from orbit_lite._actors.transactions.running import run_nested, run_transaction
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
-from orbit_lite._client.homes import Way
-from orbit_lite._client.nodes import Failover, Nodes
-from orbit_lite._client.sessions import Session, Sessions
-from orbit_lite._client.sharded_peer import ShardedPeer
 from orbit_lite._text import endpoints_in, path_of, trim
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
@@ -47,7 +43,10 @@ from orbit_lite.services.actors.peer import STREAM
 from orbit_lite.telemetry.tracing import Tracing
 
 if TYPE_CHECKING:
+    from orbit_lite._client.homes import Way
     from orbit_lite._client.idempotent import Idempotent
+    from orbit_lite._client.nodes import Nodes
+    from orbit_lite._client.sharded_peer import ShardedPeer
     from orbit_lite._client.transactions import ClientRun, CoordinatingNode, Coordinators
     from orbit_lite.rpc.client.balance.group import EndpointGroup
     from orbit_lite.rpc.client.balance.resolve import TargetLike
@@ -148,6 +147,10 @@ class OrbitClient(ActorAccess):
         trace_ratio: float | None = None,
         proxy: str | bool | None = None,
     ) -> None:
+        from orbit_lite._client.nodes import Nodes  # noqa: PLC0415  (a program may only name the class)
+        from orbit_lite._client.sessions import Session, Sessions  # noqa: PLC0415
+        from orbit_lite._client.sharded_peer import ShardedPeer  # noqa: PLC0415
+
         file, credentials = None, None
         if server_urls is None and cluster_file is None and ssl is None and token is None:
             cluster_file, server_urls = _surroundings()
@@ -302,7 +305,7 @@ class OrbitClient(ActorAccess):
             except OrbitError as error:
                 if not peer.must_resend(call, error):
                     repeat = Attempt.IF_DURABLE if first is None else Attempt.AGAIN
-                    failover = failover or Failover(nodes, reference, began, deadline, repeat)
+                    failover = failover or nodes.failover(reference, began, deadline, repeat)
                     way = await failover.after(way, error)
                     if failover.retries.doubt is error:
                         call, deadline = with_attempt(call, repeat), failover.retries.deadline
@@ -322,7 +325,7 @@ class OrbitClient(ActorAccess):
         longest = None if nodes.config is None else nodes.config.of_method(STREAM).timeout
         deadline = sent + ((longest or self._request_timeout) if timeout is None else min(timeout, longest or inf))
         way = nodes.known(reference, sent) or await nodes.pick(deadline)
-        failover, has_begun = Failover(nodes, reference, sent, deadline), False
+        failover, has_begun = nodes.failover(reference, sent, deadline), False
         while True:
             try:
                 peer = way.peer.shard_for(reference)
@@ -346,7 +349,7 @@ class OrbitClient(ActorAccess):
         refuse_stream(self, topic.actor, topic.method or "events")
         session = self._sessions.current()
         nodes, now, has_begun = session.nodes, monotonic(), False
-        failover = Failover(nodes, topic.actor, now, now + self._request_timeout)
+        failover = nodes.failover(topic.actor, now, now + self._request_timeout)
         way = nodes.known(topic.actor, now) or await nodes.pick(now + self._request_timeout)
         while True:
             try:
@@ -457,7 +460,7 @@ class OrbitClient(ActorAccess):
             try:
                 return await ask(way.peer.shard_for(key).url, deadline - monotonic()), way
             except OrbitError as error:
-                failover = failover or Failover(self._nodes, key, now, deadline)
+                failover = failover or self._nodes.failover(key, now, deadline)
                 way = await failover.after(way, error)
 
     async def close(self) -> None:

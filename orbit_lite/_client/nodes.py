@@ -285,6 +285,10 @@ class Nodes:
         self._ways.clear()
         await asyncio.gather(*(way.peer.close() for way in ways))
 
+    def failover(self, key: Hashable, sent: float, deadline: float, repeat: Attempt | None = None) -> Failover:
+        """Return the `Failover` of one call to these nodes."""
+        return Failover(self, key, sent, deadline, repeat)
+
 
 class _Lookout:
     """Notices that a node is frozen or cut off, as soon as its cluster has.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import Any
 
-from orbit_lite._admin.status.service import AdminClient
+from orbit_lite._admin.status.client import AdminClient
 from orbit_lite._compat.reports import calls_of
 from orbit_lite.errors import OrbitError
 from orbit_lite.services import RaftAdminClient

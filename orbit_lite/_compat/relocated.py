@@ -257,6 +257,8 @@ MOVED_NAMES = {
         "orbit_lite._compat.reports": "EndpointReport MethodReport TransportReport",
         "orbit_lite._compat.services": "StreamConfig",
     },
+    "services.admin": {"orbit_lite.services": "AdminClient"},
+    "services.admin.service": {"orbit_lite.services": "AdminClient"},
     "services.raft": {
         "orbit_lite.raft": "RaftNode=RaftConsensus",
         "orbit_lite.services.raft.service": "MAX_RAFT_MESSAGE RaftServer raft_services start_raft_server",

@@ -18,7 +18,8 @@ class ProtobufCodec:
 
     def knows(self, cls: Any) -> bool:
         """Return whether it is a class that betterproto's compiler writes."""
-        return isinstance(cls, type) and issubclass(cls, betterproto.Message)
+        # For any other class, `issubclass` would ask each of the hundreds of messages, since Message is an ABC.
+        return isinstance(cls, type) and betterproto.Message in cls.__mro__
 
     def to_json(self, message: Any) -> Json:
         """Return the message as JSON. Raises SerializationError."""

@@ -35,7 +35,6 @@ from orbit_lite._admin.status.diagnosis import DiagnosisService
 from orbit_lite._admin.status.examiner import Examiner
 from orbit_lite._admin.status.health import NodeHealth
 from orbit_lite._admin.status.readiness import Facts, Verdict
-from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import NodeAdminService
 from orbit_lite._admin.visibility import Visibility
 from orbit_lite._compat import old_calls
@@ -49,7 +48,6 @@ from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode, NodeState
-from orbit_lite.node._process import Signals
 from orbit_lite.node._setup import Setup, SetupFunction, is_setup, load_actors, names_function
 from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates, Certification, _as_restored, with_cluster_file
@@ -58,7 +56,6 @@ from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import OneStart, process_samples, shard_count
-from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.naming import check_folder, identified, remember_folder, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
@@ -66,7 +63,7 @@ from orbit_lite.raft._members.first_release import is_shared_with_first_release
 from orbit_lite.rpc import DrainResult, Endpoint, Server
 from orbit_lite.rpc.server._binding import listen
 from orbit_lite.security.bearer import Authenticate
-from orbit_lite.security.registrar import INVITED
+from orbit_lite.security.record import INVITED
 from orbit_lite.services import (
     GrpcHealthService,
     GrpcTransactionMessageSender,
@@ -81,6 +78,8 @@ from orbit_lite.telemetry.logs import change_level
 from orbit_lite.telemetry.tracing import untraced
 
 if TYPE_CHECKING:
+    from orbit_lite._admin.status.reports import Announcement
+    from orbit_lite.node.settings.loading import Reload
     from orbit_lite.node.shards.supervisor import Supervisor
 
 __all__ = ["NodeState", "OrbitNode"]
@@ -564,6 +563,8 @@ class OrbitNode(LocalNode, ActorAccess):
         Raises:
             StoreFailed: the disk had failed, and works again. Start a new node.
         """
+        from orbit_lite.node._process import Signals  # noqa: PLC0415  (only for a process of its own)
+
         self._is_embedded = False
         await self.__aenter__()
         try:
@@ -584,6 +585,8 @@ class OrbitNode(LocalNode, ActorAccess):
 
     def apply(self, new: NodeConfig) -> Reload:
         """Apply the settings that can change while the node runs. Return all changes, and which need a restart."""
+        from orbit_lite.node.settings.loading import reloadable  # noqa: PLC0415  (only for a reload)
+
         old = self.config  # partly filled in by the node
         said = with_raft(with_cluster_file(dataclasses.replace(new, data_dir=new.data_dir or old.data_dir)))
         said = _as_restored(said)

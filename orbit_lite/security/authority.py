@@ -22,8 +22,6 @@ from orbit_lite.security.tokens import fingerprint
 
 __all__ = ["AUTHORITY_LIFE", "Authority", "check_hosts", "draw_serial"]
 
-#: The file in a voter's `data_dir` with the CA.
-AUTHORITY_FILE: Final = "authority.pem"
 #: Seconds. Ten years, like the CAs of most clusters; it can be rotated at any time.
 AUTHORITY_LIFE: Final = 3650 * 86_400
 

@@ -34,6 +34,8 @@ from orbit_lite.model._formats import check_format
 
 __all__ = ["ClusterFile", "blocks", "check_pem", "header", "read_private", "write_private"]
 
+#: The file in a voter's `data_dir` with the CA.
+AUTHORITY_FILE: Final = "authority.pem"
 #: The version of the file. Later ones say theirs in a line `format`, below `identity`.
 _FORMAT: Final = 1
 #: Larger than any key, certificates of two CAs and the endpoints of many nodes.

@@ -37,6 +37,17 @@ __all__ = [
     "parse_roles",
 ]
 
+#: The name of `SecurityRecord` in the log.
+MACHINE: Final = "security"
+
+#: What each kind of invitation grants. A voter holds the CA, so it can do what operators can.
+INVITED: Final = {
+    "voter": frozenset({Role.VOTER, Role.NODE, Role.OPERATOR}),
+    "node": frozenset({Role.NODE}),
+    "client": frozenset({Role.CLIENT}),
+    "operator": frozenset({Role.CLIENT, Role.OPERATOR}),
+}
+
 _MOST_AUTHORITIES: Final = 4
 _MOST_INVITATIONS: Final = 1_000
 _MOST_CERTIFICATES: Final = 50_000

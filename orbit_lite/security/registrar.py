@@ -25,23 +25,25 @@ from orbit_lite.security._session import SessionLog
 from orbit_lite.security._signing.tools import can_sign
 from orbit_lite.security.authority import Authority, check_hosts, draw_serial
 from orbit_lite.security.cluster_file import ClusterFile
-from orbit_lite.security.record import Enrol, Entry, Invite, Issue, Revoke, SecurityRecord, Trust, Withdraw, encode
+from orbit_lite.security.record import (
+    INVITED,
+    MACHINE,
+    Enrol,
+    Entry,
+    Invite,
+    Issue,
+    Revoke,
+    SecurityRecord,
+    Trust,
+    Withdraw,
+    encode,
+)
 from orbit_lite.security.tokens import ID_LENGTH, SECRET_BYTES, JoinToken, fingerprint
 
 __all__ = ["INVITED", "MACHINE", "Registrar"]
 
 _log = logging.getLogger("orbit_lite.security")
 
-#: The name of `SecurityRecord` in the log.
-MACHINE: Final = "security"
-
-#: What each kind of invitation grants. A voter holds the CA, so it can do what operators can.
-INVITED: Final = {
-    "voter": frozenset({Role.VOTER, Role.NODE, Role.OPERATOR}),
-    "node": frozenset({Role.NODE}),
-    "client": frozenset({Role.CLIENT}),
-    "operator": frozenset({Role.CLIENT, Role.OPERATOR}),
-}
 
 #: Unknown secrets that are looked up at once: each costs a request to the leader.
 _MOST_LOOKED_UP: Final = 4

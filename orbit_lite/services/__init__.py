@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from orbit_lite._admin.status.activity import ActivityClient as ActivityClient
     from orbit_lite._admin.status.activity import ActivityService as ActivityService
     from orbit_lite._admin.status.activity import NodeActivity as NodeActivity
+    from orbit_lite._admin.status.client import AdminClient as AdminClient
     from orbit_lite._admin.status.diagnosis import Contact as Contact
     from orbit_lite._admin.status.diagnosis import DiagnosisClient as DiagnosisClient
     from orbit_lite._admin.status.diagnosis import DiagnosisService as DiagnosisService
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from orbit_lite._admin.status.reports import NodeReport as NodeReport
     from orbit_lite._admin.status.reports import NodeView as NodeView
     from orbit_lite._admin.status.reports import TransactionListing as TransactionListing
-    from orbit_lite._admin.status.service import AdminClient as AdminClient
     from orbit_lite._admin.status.service import DrainOutcome as DrainOutcome
     from orbit_lite._admin.status.service import NodeAdministration as NodeAdministration
     from orbit_lite._admin.status.service import NodeAdminService as NodeAdminService
@@ -59,7 +59,8 @@ _lazy.offer(
         "orbit_lite._admin.status.reports": (
             "ActorListing ActorReport Announcement DrainSummary NodeReport NodeView TransactionListing"
         ),
-        "orbit_lite._admin.status.service": "AdminClient DrainOutcome NodeAdministration NodeAdminService",
+        "orbit_lite._admin.status.client": "AdminClient",
+        "orbit_lite._admin.status.service": "DrainOutcome NodeAdministration NodeAdminService",
         "orbit_lite.services.actors.connection": "OrbitConnectionService",
         "orbit_lite.services.actors.peers": "PeerStreams",
         "orbit_lite.services.actors.service": "ActorsService",

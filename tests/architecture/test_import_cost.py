@@ -37,12 +37,16 @@ async def test_a_part_loads_few_of_our_modules_and_no_other_part(name, most, for
     assert sum(module.startswith(".") for module in loaded) <= most
 
 
-#: Beginnings of the modules that a node without workflows, backups, imports or an admin page has no use for.
+#: Beginnings of the modules that a lone node without workflows, collections, backups, TLS or operators has no use for.
 UNUSED_BY_BANK = """
 _actors.workflows.execution _actors.workflows.replay _actors.workflows.primitives _actors.workflows.control.hosting
 _backup.archive _backup.file _backup.keys _backup.online _backup.restore _store.postgres _store.sqlite.salvage
-_admin.data.exporting _admin.data.importing _admin.data.renaming _admin.page.application _admin.doctor
+_admin.data.exporting _admin.data.importing _admin.data.renaming _admin.doctor
 codec.descriptors cli django etcd directory.etcd grpcio node.shards testing
+_actors.workflows.messages _actors.runs.listing _actors.runs.rows _actors.runs.spaces _actors.queues.rows
+_actors.queries.search _actors.turns.working_rows _admin.page _admin.status.overview _admin.status.reports
+security.authority security.credentials security.guard node._process node.settings.loading
+_client.nodes rpc.client.call rpc.client.pool_endpoint rpc.link.connection http2.connection http2.hpack
 """
 
 
@@ -54,7 +58,29 @@ def test_the_bank_of_the_readme_loads_only_the_parts_that_it_uses(tmp_path):
     ours = [name.removeprefix("orbit_lite.") for name in modules if name.startswith("orbit_lite.")]
     assert balance == "500"
     assert [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))] == []
-    assert len(ours) <= 620
+    assert len(ours) <= 535
+
+
+async def test_a_node_that_has_loaded_little_serves_a_late_workflow_and_its_operators():
+    program = """
+import asyncio, orbit_lite
+async def main():
+    async with orbit_lite.OrbitNode(port=0) as node:
+        @node.register
+        @orbit_lite.actor("Order")
+        class Order:
+            @orbit_lite.workflow
+            async def ship(self) -> str:
+                return await self.context.step("label", str, "shipped")
+        async with orbit_lite.OrbitClient(node.url) as client:
+            print(await client.actor(Order, "1").ship())
+        from orbit_proto.orbit import lite
+        channel = node.pool.channel(node.url)
+        (run,) = (await lite.RunsStub(channel).list_runs(lite.ListRunsRequest())).runs
+        print(run.status, len((await lite.NodeAdminStub(channel).list_nodes(lite.ListNodesRequest())).nodes))
+asyncio.run(main())
+"""
+    assert await run_programs([program]) == [["shipped", "completed", "1"]]
 
 
 async def test_a_run_imports_nothing_in_its_own_code_where_an_error_would_fail_it():

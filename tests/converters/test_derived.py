@@ -128,5 +128,5 @@ def test_a_program_may_still_subclass_a_converter():
 
 
 def test_a_converter_finds_those_of_its_fields_in_a_process_that_has_not_imported_them():
-    program = "from orbit_lite._admin.status.service import NodeViewConverter; NodeViewConverter._pairing()"
+    program = "from orbit_lite._admin.status.reports import NodeViewConverter; NodeViewConverter._pairing()"
     subprocess.run([sys.executable, "-c", program], check=True)

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import Context
 from typing import Any, Final, NamedTuple
 
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Limits, Queue, limits_of
 from orbit_lite._actors.queues.messages import (
     Notification,
     QueueOperation,
@@ -21,7 +21,6 @@ from orbit_lite._actors.queues.messages import (
     Wait,
     render_notifications,
 )
-from orbit_lite._actors.queues.rows import Limits, limits_of
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite.background import Tasks
 from orbit_lite.errors import OrbitError

@@ -7,7 +7,7 @@ from binascii import crc32
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, TypedDict, cast
 from uuid import UUID
 
 from orbit_lite._values.arguments import json_copy
@@ -94,3 +94,18 @@ def place_of(key: object, priority: object) -> dict[str, Any]:
             raise ParseError(f"priority={quote(repr(priority))}: must be a whole number within ±{MAX_PRIORITY:,}")
         place["priority"] = int(priority)
     return place
+
+
+class Limits(TypedDict, total=False):
+    """The fields of a `Queue`, as they are sent and saved. Empty if no node has declared the queue."""
+
+    name: str
+    concurrency: int | None
+    concurrency_per_key: int | None
+    rate: str | None
+    rate_per_key: str | None
+
+
+def limits_of(queue: Queue) -> Limits:
+    """Return the fields of a queue."""
+    return cast(Limits, vars(queue))

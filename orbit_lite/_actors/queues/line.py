@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from typing import Final, NamedTuple
 
+from orbit_lite._actors.queues.declaring import Limits
 from orbit_lite._actors.queues.holders import Holders, Need
 from orbit_lite._actors.queues.rates import Rate, Starts, up_to
 from orbit_lite._actors.queues.rows import (
@@ -25,7 +26,6 @@ from orbit_lite._actors.queues.rows import (
     Group,
     Holder,
     Lane,
-    Limits,
     ReadyPosition,
     Summary,
     TimedPosition,

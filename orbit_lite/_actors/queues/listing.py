@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from typing import Any, NamedTuple, cast
 
-from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Queue
-from orbit_lite._actors.queues.rows import AGES, HOLDERS, SUMMARY, Limits, Summary, limits_of
+from orbit_lite._actors.queues.declaring import QUEUE_TYPE, Limits, Queue, limits_of
+from orbit_lite._actors.queues.rows import AGES, HOLDERS, SUMMARY, Summary
+from orbit_lite._actors.runs.layout import QUEUE
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import latest_rows
-from orbit_lite._actors.runs.spaces import QUEUE
 from orbit_lite.model import AddressableReference, Records
 from orbit_lite.model._rows import ActorPage, GetRows, ScanActors, ScanRows
 

@@ -19,28 +19,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import Any, Final, Generic, NamedTuple, TypedDict, TypeVar, cast
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from orbit_lite._actors.queues.declaring import MAX_PRIORITY, Queue
+from orbit_lite._actors.queues.declaring import MAX_PRIORITY, Limits
 from orbit_lite._actors.queues.rates import Starts
 from orbit_lite._actors.runs.links import Ticket
 
 _Value = TypeVar("_Value")
-
-
-class Limits(TypedDict, total=False):
-    """The fields of a `Queue`, as they are sent and saved. Empty if no node has declared the queue."""
-
-    name: str
-    concurrency: int | None
-    concurrency_per_key: int | None
-    rate: str | None
-    rate_per_key: str | None
-
-
-def limits_of(queue: Queue) -> Limits:
-    """Return the fields of a queue."""
-    return cast(Limits, vars(queue))
 
 
 @dataclass

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from orbit_lite._actors.queues.rows import Group
-from orbit_lite._actors.runs.spaces import QUEUE, Spaces
+from orbit_lite._actors.runs.layout import QUEUE
+from orbit_lite._actors.runs.spaces import Spaces
 from orbit_lite._store.keys import after
 
 _Value = TypeVar("_Value")

@@ -17,10 +17,10 @@ from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
 from orbit_lite._actors.runs import marks
+from orbit_lite._actors.runs.layout import OPEN, RUNS
 from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.runs.reading import latest_rows
 from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._actors.runs.spaces import OPEN, RUNS
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Records
@@ -68,11 +68,13 @@ class RunLister:
 
     Args:
         spawn: starts a background task with a name.
+        is_upgraded: returns whether all members mark their runs, and know the record that says so.
     """
 
-    def __init__(self, spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]) -> None:
-        #: Whether all members mark their runs, and know the record that says so. A node sets it before it starts.
-        self.is_upgraded: Callable[[], bool] = lambda: False
+    def __init__(
+        self, spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]], is_upgraded: Callable[[], bool]
+    ) -> None:
+        self.is_upgraded = is_upgraded
         self._spawn = spawn
         self._check: asyncio.Task[None] | None = None
         self._ended_runs = 0

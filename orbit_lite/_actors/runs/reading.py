@@ -8,8 +8,9 @@ from functools import partial
 from typing import cast
 
 from orbit_lite._actors.runs.failures import Failure, run_failure_key, step_failures_prefix
+from orbit_lite._actors.runs.layout import FAILURES, KEYS, RUNS, STEPS, TRACES
 from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.runs.spaces import FAILURES, KEYS, RUNS, STEPS, TRACES, key_row, steps_range, trace_in
+from orbit_lite._actors.runs.spaces import key_row, steps_range, trace_in
 from orbit_lite._actors.runs.states import RunState, StepKind
 from orbit_lite._store.keys import after
 from orbit_lite.errors import ClusterError, CommitRefused, quote

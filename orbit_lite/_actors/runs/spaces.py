@@ -26,6 +26,19 @@ from typing import Any, Final, NamedTuple, cast
 from orbit_lite._actors.collections.access import Access
 from orbit_lite._actors.runs.encoding import to_json
 from orbit_lite._actors.runs.failures import Failure, run_failure_key, step_failure_key
+from orbit_lite._actors.runs.layout import (
+    FAILURES,
+    INBOX,
+    KEYS,
+    OPEN,
+    QUEUE,
+    RUNS,
+    SCHEDULES,
+    SIGNALS,
+    STEPS,
+    TRACES,
+    open_in,
+)
 from orbit_lite._actors.runs.links import CLAIM
 from orbit_lite._actors.runs.rows import CANCEL, CHILD, RunRow, Signal, StepRow
 from orbit_lite._actors.runs.states import ENDED, StepKind
@@ -38,18 +51,6 @@ from orbit_lite._store.keys import after
 from orbit_lite.errors import InvocationFailed
 from orbit_lite.model import Records
 from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
-
-RUNS: Final = "workflow runs"
-OPEN: Final = "workflow open"
-STEPS: Final = "workflow steps"
-FAILURES: Final = "workflow failures"
-TRACES: Final = "workflow traces"
-INBOX: Final = "workflow inbox"
-SIGNALS: Final = "workflow signals"
-KEYS: Final = "workflow keys"
-SCHEDULES: Final = "workflow schedules"
-#: The only space of a queue's actor.
-QUEUE: Final = "queue rows"
 
 #: The header of a space that needs none: a space without a header has no rows.
 _IN_USE: Final = b"1"
@@ -160,7 +161,7 @@ def open_runs(turns: Turns) -> int:
 
 
 def _count_open(buffer: WriteBuffer) -> int:
-    return int(buffer.header(RUNS) or 0)
+    return open_in(buffer.header(RUNS))
 
 
 class RunRows(Spaces):

@@ -21,7 +21,6 @@ from orbit_lite._actors.turns.frozen import refuse_change
 from orbit_lite._actors.turns.hooks import Attachment
 from orbit_lite._actors.turns.phases import FAIL, KEEP, RAISED, REJECTED, RUNNING, TRANSITIONS, Event
 from orbit_lite._actors.turns.scope import current_scope, scope_of
-from orbit_lite._actors.turns.usage import Usage
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._runtime.futures import settle
 from orbit_lite._values.methods import Method
@@ -29,6 +28,7 @@ from orbit_lite.model import Change, LaterCall, RecordedCall, Records
 
 if TYPE_CHECKING:
     from orbit_lite._actors.turns.enlistment import Enlistment
+    from orbit_lite._actors.turns.usage import Usage
 
 _Answer = TypeVar("_Answer")
 

@@ -7,8 +7,8 @@ from typing import Final
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.scheduled import deliveries
 from orbit_lite._actors.scheduled.deliveries import SavedCall, Treatment
+from orbit_lite._actors.workflows.actions import operation_in
 from orbit_lite._actors.workflows.keyed_calls import has_key
-from orbit_lite._actors.workflows.messages import operation_in
 from orbit_lite.model.messages import WORKFLOW
 
 __all__ = ["Deliveries", "is_paused_run"]

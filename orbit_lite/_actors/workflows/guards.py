@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 
-from orbit_lite._actors.runs.spaces import open_runs
+from orbit_lite._actors.runs.layout import RUNS, open_in
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import Guards, Turns
 
@@ -23,7 +23,7 @@ def _refuse_workflow(turns: Turns) -> None:
 
 
 def _refuse_open_runs(turns: Turns) -> None:
-    count = open_runs(turns)
+    count = open_in(turns.activation.buffer.header(RUNS))
     if count:
         raise Misuse(f"`del self.state` would delete the actor's open runs of workflows ({count}): end them first")
 

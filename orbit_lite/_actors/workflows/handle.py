@@ -23,8 +23,9 @@ from orbit_lite._actors.scheduled.schedule import arguments_for
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._actors.turns.writers import current_turn
+from orbit_lite._actors.workflows.actions import Action, RunRequest
 from orbit_lite._actors.workflows.keywords import how_to_pass
-from orbit_lite._actors.workflows.messages import Action, RunRequest, caller_form, start_arguments
+from orbit_lite._actors.workflows.messages import caller_form, start_arguments
 from orbit_lite._actors.workflows.step_waits import lending
 from orbit_lite._actors.workflows.stops import stop_run
 from orbit_lite._values.arguments import parse_result, split_stamps

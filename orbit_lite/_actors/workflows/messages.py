@@ -17,37 +17,18 @@ Nodes call the method WORKFLOW, directly or by a scheduled call. Its first argum
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from enum import StrEnum
 from typing import Any, NamedTuple, cast
 from uuid import UUID
 
 from orbit_lite._actors.runs.links import ChildRun, Parent, Placement, Ticket
 from orbit_lite._actors.runs.rows import Retry, RunView, StepRow
+from orbit_lite._actors.workflows.actions import Action, RunRequest, ScheduleState
 from orbit_lite._values.arguments import json_copy, render_arguments
 from orbit_lite.errors import InvocationFailed, ParseError, quote
 from orbit_lite.model import Json
 from orbit_lite.model._limits import LONGEST_RUN_ID
-
-
-class Action(StrEnum):
-    """What somebody wants of a run that exists."""
-
-    STATUS = "status"
-    WAIT = "wait"
-    CANCEL = "cancel"
-    TERMINATE = "terminate"
-    RESUME = "resume"
-    RETRY = "retry"
-    FORCE_RETRY = "force"
-
-    @property
-    def is_stop(self) -> bool:
-        """Whether it must reach the run's descendants, too."""
-        return self in (Action.CANCEL, Action.TERMINATE)
-
 
 # ---------------------------------------------------------------- from callers
 
@@ -67,21 +48,6 @@ class Start:
     arguments: str
     placement: Placement | None
     waits: bool
-
-
-@dataclass(slots=True)
-class RunRequest:
-    """See or steer a run.
-
-    Attributes:
-        launcher: the run must have been launched by the caller of this name.
-        is_repeat: the caller has made this request before, and only waits for its effect.
-    """
-
-    action: Action
-    run_id: str
-    launcher: str | None = None
-    is_repeat: bool = False
 
 
 def parse_run_id(run_id: object) -> str:
@@ -122,12 +88,6 @@ def caller_form(request: RunRequest) -> tuple[str, tuple[Json, ...]]:
     if request.action in (Action.RETRY, Action.FORCE_RETRY):
         return "retry", (request.run_id, request.action is Action.FORCE_RETRY)
     return str(request.action), (request.run_id, True) if request.is_repeat else (request.run_id,)
-
-
-def operator_arguments(request: RunRequest) -> list[Json]:
-    """Return the arguments of WORKFLOW for a request, which then needs no name of a workflow."""
-    arguments: list[Json] = [str(request.action), request.run_id]
-    return [*arguments, True] if request.is_repeat else arguments
 
 
 def parse_run_request(operation: str, name: object, flag: object = False) -> RunRequest:
@@ -306,13 +266,6 @@ class Grant:
     ticket: Ticket
 
 
-class ScheduleState(NamedTuple):
-    """How far a schedule has come: the version of its rule, and its next time."""
-
-    version: str
-    due: int
-
-
 class DueRun(NamedTuple):
     """The run for one time of a schedule."""
 
@@ -385,12 +338,6 @@ def parse(arguments: Sequence[Any]) -> Message:
             state = ScheduleState(*seen) if seen else None
             return ScheduleProposal(node, method, state, ScheduleState(*proposed), DueRun(*run) if run else None)
     raise cannot_do(arguments[0])
-
-
-def operation_in(arguments: str) -> str:
-    """Return the first of the arguments of WORKFLOW, without parsing the others, which may have 900 KB."""
-    operation = re.match(r'\[\s*"(\w+)"', arguments)
-    return "" if operation is None else operation[1]
 
 
 def cannot_do(operation: object) -> InvocationFailed:

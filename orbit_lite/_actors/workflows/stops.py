@@ -15,7 +15,7 @@ from typing import Any, Final
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.turns.writers import current_turn
-from orbit_lite._actors.workflows.messages import Action, RunRequest, operator_arguments
+from orbit_lite._actors.workflows.actions import Action, RunRequest, operator_arguments
 from orbit_lite.errors import Executed, OrbitError, RunNotFound, TimeoutError, quote
 from orbit_lite.model import AddressableReference, ChangeSet
 from orbit_lite.model.messages import WORKFLOW

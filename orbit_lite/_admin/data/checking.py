@@ -20,8 +20,8 @@ from orbit_lite._actors.idempotency import key_mark, read_mark
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
+from orbit_lite._actors.runs.layout import INBOX, RUNS, SIGNALS, STEPS
 from orbit_lite._actors.runs.rows import RunRow, Signal, StepRow
-from orbit_lite._actors.runs.spaces import INBOX, RUNS, SIGNALS, STEPS
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.subscriptions.events import EVENTS, Event, stamp_in

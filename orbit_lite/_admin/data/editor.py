@@ -14,8 +14,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.indexes.fields import shortened
+from orbit_lite._actors.runs.layout import RUNS
 from orbit_lite._actors.runs.marks import distrust_marks, lacks_mark
-from orbit_lite._actors.runs.spaces import RUNS
 from orbit_lite._admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite._admin.data.fences import Fences
 from orbit_lite._admin.node import Node

@@ -9,8 +9,8 @@ from typing import Any, Final, cast
 from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.collections.discovery import Declarable
 from orbit_lite._actors.registry import ActorType
+from orbit_lite._actors.runs.layout import INBOX, RUNS, SIGNALS, STEPS
 from orbit_lite._actors.runs.rows import RunRow, Signal, StepRow
-from orbit_lite._actors.runs.spaces import INBOX, RUNS, SIGNALS, STEPS
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.state import StateCodec
 from orbit_lite._actors.turns.declared import Declared, position_of_key, positions_in

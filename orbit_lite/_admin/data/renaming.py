@@ -16,10 +16,10 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
+from orbit_lite._actors.runs.layout import RUNS, STEPS
 from orbit_lite._actors.runs.links import ChildRun, Parent
 from orbit_lite._actors.runs.reading import latest_rows
 from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.runs.spaces import RUNS, STEPS
 from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan

@@ -6,7 +6,7 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import cast
 
-from orbit_lite._actors.runs.spaces import OPEN
+from orbit_lite._actors.runs.layout import OPEN
 from orbit_lite._admin.data.editor import Editor
 from orbit_lite.errors import ParseError, quote
 from orbit_lite.model import AddressableReference, Change, Records

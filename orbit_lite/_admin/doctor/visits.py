@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._admin.doctor.checks import Patient
+from orbit_lite._admin.status.client import AdminClient
 from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
-from orbit_lite._admin.status.service import AdminClient
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeStatus
 from orbit_lite.model._formats import MARK_TAG

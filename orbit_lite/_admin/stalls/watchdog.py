@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import PurePath
 from types import CodeType
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import orbit_lite
 from orbit_lite._actors.stalls.culprit import Culprit, culprit_of
@@ -34,7 +34,10 @@ from orbit_lite.actors import ActorSystem
 from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
-from orbit_lite.rpc import ConnectionPool, PooledChannel
+from orbit_lite.rpc import ConnectionPool
+
+if TYPE_CHECKING:
+    from orbit_lite.rpc import PooledChannel
 
 #: Seconds between two beats of the loop, and between two looks of the thread.
 _TICK: Final = 0.2
@@ -51,7 +54,7 @@ _READS: Final = 5
 _LIBRARY: Final = orbit_lite.__path__[0]
 
 #: An endpoint, and what sends it a report with the actors whose code still runs.
-Recipient = tuple[str, Callable[[PooledChannel, Stall, Sequence[AddressableReference]], Awaitable[object]]]
+Recipient = tuple[str, Callable[["PooledChannel", Stall, Sequence[AddressableReference]], Awaitable[object]]]
 
 
 @dataclass(slots=True)

@@ -7,9 +7,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-__all__ = ["Chronicle", "Event", "Standing"]
+from orbit_lite.errors import quote
+from orbit_lite.model import NodeId, NodeStatus, NodeView
+
+__all__ = ["Chronicle", "Event", "Standing", "short_name", "state_of"]
 
 _KEPT = 50
+LONGEST_NAME = 120
 
 #: good: something works again. bad: it does not.
 Mood: TypeAlias = Literal["good", "bad", "plain"]
@@ -96,3 +100,15 @@ def _membership(before: Mapping[str, str], now: Mapping[str, str]) -> Iterator[t
             yield f"{name} {change[0]}", change[1]
     for name in before.keys() - now.keys():
         yield f"{name} left the cluster", "plain"
+
+
+def short_name(node_id: NodeId) -> str:
+    """Return a node's display name, which omits the default namespace."""
+    return quote(node_id.key if node_id.namespace == "default" else f"{node_id.namespace}:{node_id.key}", LONGEST_NAME)
+
+
+def state_of(view: NodeView) -> str:
+    """Return up, draining or down."""
+    if not view.reachable or view.node.status is NodeStatus.STOPPED:
+        return "down"
+    return "up" if view.node.status is NodeStatus.ACTIVE else "draining"

@@ -17,7 +17,6 @@ import orbit_lite
 from orbit_lite._admin.node import Node
 from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination, unmatched
 from orbit_lite._admin.status.disks import Disk, measure_disks
-from orbit_lite._admin.status.service import AdminClient
 from orbit_lite._admin.status.stalls import Stalls
 from orbit_lite._system.files import sync_whole
 from orbit_lite.actors import ActorRegistry
@@ -142,6 +141,8 @@ class Examiner:
 
     async def _call(self, view: NodeView) -> Contact:
         """Call a member at the address that the cluster knows."""
+        from orbit_lite._admin.status.client import AdminClient  # noqa: PLC0415  (only on request)
+
         name, address = str(view.node.id), view.node.url
         if not address:
             return Contact(node_id=name, address="", error="the cluster knows no address of it")

@@ -11,11 +11,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from orbit_lite._admin.status.activity import NodeActivity
-from orbit_lite._admin.status.chronicle import Event
+from orbit_lite._admin.status.chronicle import LONGEST_NAME, Event, short_name, state_of
 from orbit_lite._admin.status.diagnosis import Stall
 from orbit_lite._admin.status.purposes import is_schedule, is_waiting_work, next_time_of, purpose_of
 from orbit_lite.errors import ParseError, quote
-from orbit_lite.model import Json, NodeId, NodeInfo, NodeStatus, NodeView, RecordedCall, TransactionView
+from orbit_lite.model import Json, NodeId, NodeInfo, NodeView, RecordedCall, TransactionView
 from orbit_lite.model.shards import read_ports
 from orbit_lite.telemetry.activity import KEPT_SECONDS, ActiveMethod, ActiveSecond, percentile, together
 
@@ -28,7 +28,6 @@ _MOST_TYPES = 12
 _MAX_SCHEDULES = 20
 _MOST_ERRORS = 5
 _MOST_EVENTS = 50
-_LONGEST_NAME = 120
 _LONGEST_PROBLEM = 300
 
 
@@ -86,7 +85,7 @@ def overview(state: ClusterState) -> dict[str, Json]:
     calls = [(actor, recorded) for actor, recorded in waiting if not is_schedule(recorded.call)]
     schedules = sorted(state.schedules, key=lambda schedule: next_time_of(schedule[1]) or 0)
     return {
-        "cluster": quote(state.cluster_id, _LONGEST_NAME),
+        "cluster": quote(state.cluster_id, LONGEST_NAME),
         "at": round(state.now, 3),
         "leader": None if state.leader is None else short_name(state.leader),
         "term": state.term,
@@ -109,18 +108,6 @@ def overview(state: ClusterState) -> dict[str, Json]:
     }
 
 
-def short_name(node_id: NodeId) -> str:
-    """Return a node's display name, which omits the default namespace."""
-    return quote(node_id.key if node_id.namespace == "default" else f"{node_id.namespace}:{node_id.key}", _LONGEST_NAME)
-
-
-def state_of(view: NodeView) -> str:
-    """Return up, draining or down."""
-    if not view.reachable or view.node.status is NodeStatus.STOPPED:
-        return "down"
-    return "up" if view.node.status is NodeStatus.ACTIVE else "draining"
-
-
 def _node(member: WatchedMember, state: ClusterState, span: range) -> Json:
     view, activity = member.view, member.activity
     condition = "down" if member.is_silent else state_of(view)
@@ -133,7 +120,7 @@ def _node(member: WatchedMember, state: ClusterState, span: range) -> Json:
     role = "leader" if view.node.id == state.leader else "voter" if is_voter else "member"
     return {
         "name": short_name(view.node.id),
-        "url": quote(view.node.url, _LONGEST_NAME),
+        "url": quote(view.node.url, LONGEST_NAME),
         "is_self": view.is_self,
         "state": condition,
         "role": role,
@@ -202,7 +189,7 @@ def _types(members: Sequence[WatchedMember]) -> list[Json]:
                 found.setdefault(name, {})[short_name(member.view.node.id)] = count
                 totals[name] += count
     return [
-        {"type": quote(name, _LONGEST_NAME), "actors": total, "nodes": found[name]}
+        {"type": quote(name, LONGEST_NAME), "actors": total, "nodes": found[name]}
         for name, total in totals.most_common(_MOST_TYPES)
     ]
 
@@ -218,7 +205,7 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
         latencies, errors = together(method.latencies for method in methods), sum(method.errors for method in methods)
         slow = percentile(latencies, 99)
         row: Json = {
-            "method": quote(name, _LONGEST_NAME),
+            "method": quote(name, LONGEST_NAME),
             "calls": latencies.total(),
             "errors": errors,
             "problem": next((quote(method.problem) for method in methods if method.problem), ""),
@@ -238,10 +225,10 @@ def _plain_name(method: str) -> str:
 
 def _transaction(view: TransactionView) -> Json:
     return {
-        "id": quote(view.id, _LONGEST_NAME),
+        "id": quote(view.id, LONGEST_NAME),
         "since": view.since / 1000,
-        "coordinator": quote(view.coordinator, _LONGEST_NAME),
-        "actors": [quote(str(actor), _LONGEST_NAME) for actor in view.actors[:3]],
+        "coordinator": quote(view.coordinator, LONGEST_NAME),
+        "actors": [quote(str(actor), LONGEST_NAME) for actor in view.actors[:3]],
     }
 
 
@@ -249,12 +236,12 @@ def _recorded(actor: str, recorded: RecordedCall) -> Json:
     call = recorded.call
     next_time = next_time_of(recorded)
     return {
-        "actor": quote(actor, _LONGEST_NAME),
-        "target": quote(str(call.target), _LONGEST_NAME),
-        "method": quote(call.method, _LONGEST_NAME),
+        "actor": quote(actor, LONGEST_NAME),
+        "target": quote(str(call.target), LONGEST_NAME),
+        "method": quote(call.method, LONGEST_NAME),
         "purpose": purpose_of(call),
         "at": None if next_time is None else next_time / 1000,
-        "every": quote(call.every, _LONGEST_NAME),
+        "every": quote(call.every, LONGEST_NAME),
         "attempts": recorded.attempts,
         "problem": quote(recorded.problem, _LONGEST_PROBLEM),
     }

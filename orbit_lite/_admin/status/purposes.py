@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 
-from orbit_lite._actors.workflows.messages import operation_in
+from orbit_lite._actors.workflows.actions import operation_in
 from orbit_lite.errors import quote
 from orbit_lite.model import LaterCall, RecordedCall
 from orbit_lite.model.messages import WORKFLOW

@@ -103,7 +103,7 @@ async def _report(service: str, status: ServingStatus, channel: Channel, *, as_j
     exit_status = {"SERVING": _SERVING, "SERVICE_UNKNOWN": _CALL_FAILED}.get(status.name, _NOT_SERVING)
     problems: tuple[str, ...] = ()
     if exit_status == _NOT_SERVING:
-        from orbit_lite._admin.status.service import AdminClient
+        from orbit_lite._admin.status.client import AdminClient
 
         with suppress(OrbitError):  # the server may be no node
             problems = (await AdminClient(channel).status()).problems

@@ -20,8 +20,8 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import KW_ONLY, dataclass, field
 
+from orbit_lite._admin.status.client import AdminClient
 from orbit_lite._admin.status.reports import Announcement
-from orbit_lite._admin.status.service import AdminClient
 from orbit_lite.background import Tasks
 from orbit_lite.directory import MemberTable, Observation
 from orbit_lite.errors import ClusterError, OrbitError, OverloadedError, quote

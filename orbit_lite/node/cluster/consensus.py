@@ -45,9 +45,8 @@ from orbit_lite.raft.core.progress import ProgressState
 from orbit_lite.raft.machines import machines_in, version_name
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.security import SecurityRecord
-from orbit_lite.security.record import Revoke, encode
-from orbit_lite.security.registrar import INVITED
-from orbit_lite.security.registrar import MACHINE as CERTIFICATES
+from orbit_lite.security.record import INVITED, Revoke, encode
+from orbit_lite.security.record import MACHINE as CERTIFICATES
 from orbit_lite.services import GrpcRaftTransport, raft_services
 from orbit_lite.services.raft._joining import Joining
 from orbit_lite.services.raft.admin import RaftAdminService

@@ -10,9 +10,9 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from orbit_lite.errors import OrbitError, ParseError, SerializationError, Status, quote
-from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.settings import NO_LIMIT
 from orbit_lite.rpc.wire.compression import ACCEPTED, GZIP, IDENTITY, accepts
 from orbit_lite.rpc.wire.errors import StatusReply, rpc_error
@@ -29,6 +29,9 @@ from orbit_lite.rpc.wire.metadata import (
 from orbit_lite.rpc.wire.status import status_of_http
 from orbit_lite.rpc.wire.timeouts import decode_timeout, encode_timeout, round_timeout
 from orbit_lite.rpc.wire.traces import traceparent_of
+
+if TYPE_CHECKING:
+    from orbit_lite.http2.fields import HeaderBlock
 
 __all__ = [
     "OK",

@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 
+from orbit_lite._actors.runs.layout import RUNS, STEPS
 from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.runs.spaces import RUNS, STEPS
 from orbit_lite.model import AddressableReference, Change
 
 #: Lines at the end that are always shown, and faults before them.

@@ -12,7 +12,7 @@ from orbit_lite import Queue, actor, workflow
 from orbit_lite._actors.queues import audit
 from orbit_lite._actors.queues.line import Line
 from orbit_lite._actors.queues.listing import list_queues
-from orbit_lite._actors.runs.spaces import QUEUE
+from orbit_lite._actors.runs.layout import QUEUE
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
 from orbit_lite._store.journal import Journal

@@ -12,8 +12,8 @@ import pytest
 
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
 from orbit_lite._actors.runs.failures import MAX_FAILURES
+from orbit_lite._actors.runs.layout import FAILURES, STEPS
 from orbit_lite._actors.runs.reading import latest_rows
-from orbit_lite._actors.runs.spaces import FAILURES, STEPS
 from orbit_lite._admin.data import runs
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._rows import ScanRows

@@ -18,8 +18,8 @@ from urllib.parse import urlsplit
 import pytest
 
 from orbit_lite import BlockingClient, DurableDict, OrbitError, OrbitNode, actor
+from orbit_lite._actors.runs.layout import RUNS
 from orbit_lite._actors.runs.rows import RunRow
-from orbit_lite._actors.runs.spaces import RUNS
 from orbit_lite._store.keys import untyped_key
 from orbit_lite.cli._asking import remote
 from orbit_lite.cli._data import transfer as _transfer

@@ -16,9 +16,10 @@ from orbit_lite._actors.runs.links import ChildRun, Parent
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import CHILD, Retry, RunRow, RunView, Signal
 from orbit_lite._actors.runs.states import ENDED, RunState, StepKind, StepState
+from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.queueing import Queueing
-from orbit_lite._actors.workflows.messages import Action, start_child_arguments, stop_child_arguments
+from orbit_lite._actors.workflows.messages import start_child_arguments, stop_child_arguments
 from orbit_lite.errors import quote
 from orbit_lite.model import Json, RecordedCall
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text

@@ -15,9 +15,10 @@ from typing import Final
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.runs.states import RunState
+from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.receipts import Receipts
-from orbit_lite._actors.workflows.messages import Action, Stop, parse_saved_stop, saved_stop_text
+from orbit_lite._actors.workflows.messages import Stop, parse_saved_stop, saved_stop_text
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import ChangeSet, LaterCall
 from orbit_lite.model.messages import WORKFLOW

@@ -26,6 +26,7 @@ from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows import messages
+from orbit_lite._actors.workflows.actions import Action, RunRequest
 from orbit_lite._actors.workflows.activation.engine import Engine, LateAnswer
 from orbit_lite._actors.workflows.activation.lending import lend
 from orbit_lite._actors.workflows.activation.waiters import give_answer
@@ -36,7 +37,7 @@ from orbit_lite._actors.workflows.control.starting import short_digest
 from orbit_lite._actors.workflows.control.strangers import saved_view, wait_for_steps
 from orbit_lite._actors.workflows.execution.execution import Execution, Origin
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
-from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
+from orbit_lite._actors.workflows.messages import Stop
 from orbit_lite._values.arguments import parse_arguments, parse_result, render_arguments
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite._values.methods import refusal

@@ -19,6 +19,7 @@ from orbit_lite._actors.runs.spaces import open_runs
 from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite._actors.turns.scope import scope_of
 from orbit_lite._actors.workflows import messages
+from orbit_lite._actors.workflows.actions import Action, RunRequest
 from orbit_lite._actors.workflows.activation.children import check_children, stop_children
 from orbit_lite._actors.workflows.activation.services import Services
 from orbit_lite._actors.workflows.activation.writer import RunWriter
@@ -33,7 +34,7 @@ from orbit_lite._actors.workflows.execution.execution import Origin
 from orbit_lite._actors.workflows.execution.executions import Executions
 from orbit_lite._actors.workflows.handle import start_id
 from orbit_lite._actors.workflows.keyed_calls import inner_names
-from orbit_lite._actors.workflows.messages import Action, RunRequest, Stop
+from orbit_lite._actors.workflows.messages import Stop
 from orbit_lite._actors.workflows.stops import stopped_name
 from orbit_lite._values.arguments import json_copy, render_named
 from orbit_lite._values.changes.stamps import UNSTAMPED

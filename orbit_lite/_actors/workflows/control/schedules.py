@@ -11,9 +11,10 @@ from typing import Any, Final
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._actors.scheduled.plans import SLACK_MS, has_fired, with_fired
 from orbit_lite._actors.scheduled.schedule import is_cron
+from orbit_lite._actors.workflows.actions import ScheduleState
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.control.starting import Starter
-from orbit_lite._actors.workflows.messages import DueRun, ScheduleProposal, ScheduleState
+from orbit_lite._actors.workflows.messages import DueRun, ScheduleProposal
 from orbit_lite.model.records import SCHEDULE_DUE
 
 _log = logging.getLogger("orbit_lite.actors")

@@ -12,6 +12,7 @@ from orbit_lite._actors.runs.links import Parent
 from orbit_lite._actors.runs.problems import Problem, problem_of_paused
 from orbit_lite._actors.runs.rows import CANCEL, KeyUse, Retry, RunRow, RunView
 from orbit_lite._actors.runs.states import ENDED, UNDER_WAY, RunEvent, RunState, StepState
+from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.children import (
     CHECK_CHILDREN,
     RESTART_CHILDREN,
@@ -26,7 +27,7 @@ from orbit_lite._actors.workflows.control.retrying import Retrying
 from orbit_lite._actors.workflows.control.starting import Starter
 from orbit_lite._actors.workflows.execution.execution import new_replay
 from orbit_lite._actors.workflows.execution.executions import Executions
-from orbit_lite._actors.workflows.messages import Action, FromChild, StartChild, Stop, StoppedChild
+from orbit_lite._actors.workflows.messages import FromChild, StartChild, Stop, StoppedChild
 from orbit_lite._actors.workflows.replay.proof import replayed
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite.errors import InvocationFailed, OrbitError, Status, quote

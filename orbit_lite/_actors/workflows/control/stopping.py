@@ -17,6 +17,7 @@ from orbit_lite._actors.runs.links import ChildRun
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
 from orbit_lite._actors.runs.rows import RunRow, RunView, StepRow
 from orbit_lite._actors.runs.states import ENDED, RunState, StepKind, StepState
+from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.children import stop_call
 from orbit_lite._actors.workflows.activation.engine import LateAnswer
 from orbit_lite._actors.workflows.activation.host import RunHost
@@ -24,7 +25,7 @@ from orbit_lite._actors.workflows.activation.stops import Stops
 from orbit_lite._actors.workflows.activation.waiters import give_answer
 from orbit_lite._actors.workflows.execution.execution import new_replay
 from orbit_lite._actors.workflows.execution.executions import Executions
-from orbit_lite._actors.workflows.messages import Action, Stop
+from orbit_lite._actors.workflows.messages import Stop
 from orbit_lite._actors.workflows.replay.proof import replayed
 from orbit_lite.errors import AddressableNotFound, InvocationFailed, OrbitError
 from orbit_lite.model.messages import WORKFLOW

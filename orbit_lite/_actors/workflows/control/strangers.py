@@ -16,8 +16,8 @@ from orbit_lite._actors.calls.outages import Database
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
 from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.runs.states import ENDED, StepState
+from orbit_lite._actors.workflows.actions import Action, RunRequest
 from orbit_lite._actors.workflows.control.operations import expect_run
-from orbit_lite._actors.workflows.messages import Action, RunRequest
 from orbit_lite.errors import OverloadedError, quote
 from orbit_lite.model import Records
 

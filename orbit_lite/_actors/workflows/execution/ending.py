@@ -13,11 +13,11 @@ from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.rows import CANCEL, RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState, StepKind
+from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.children import stop_children
 from orbit_lite._actors.workflows.activation.halting import Halting
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.execution.ledger import Ledger
-from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
 from orbit_lite._actors.workflows.replay.mismatches import Mismatch, MismatchKind
 from orbit_lite._actors.workflows.replay.outside_io import advice_for

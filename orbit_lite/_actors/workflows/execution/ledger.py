@@ -14,10 +14,10 @@ from typing import Final, cast
 from orbit_lite._actors.runs.links import CLAIM, ChildRun, Placement
 from orbit_lite._actors.runs.rows import CHILD, KeyUse, RunRow, Signal, StepRow, child_id, full_name, key_for
 from orbit_lite._actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind
+from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.children import start_child, stop_child, view_in
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.handle import failure_of
-from orbit_lite._actors.workflows.messages import Action
 from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.queued_calls import call_around
 from orbit_lite._actors.workflows.replay.replay import Replay

@@ -7,8 +7,8 @@ import json
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 
+from orbit_lite._actors.runs.layout import RUNS, STEPS
 from orbit_lite._actors.runs.rows import RunRow, StepRow
-from orbit_lite._actors.runs.spaces import RUNS, STEPS
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._values.arguments import split_stamps
 from orbit_lite.model import Change

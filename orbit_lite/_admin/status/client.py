@@ -1,0 +1,140 @@
+"""The client of `orbit.lite.NodeAdmin`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from orbit_lite._admin.status.reports import (
+    ActorListing,
+    ActorListingConverter,
+    ActorReport,
+    ActorReportConverter,
+    Announcement,
+    AnnounceRequestConverter,
+    AnnounceResponseConverter,
+    DrainSummary,
+    NodeReport,
+    NodeReportConverter,
+    NodeView,
+    NodeViewConverter,
+    TransactionListing,
+    TransactionListingConverter,
+    TransactionViewConverter,
+)
+from orbit_lite.actors import ActorView
+from orbit_lite.converters import AddressableReferenceConverter
+from orbit_lite.converters._forms import to_ms
+from orbit_lite.converters.presence import each, fields
+from orbit_lite.model import AddressableReference, TransactionView
+from orbit_proto.orbit import lite
+
+#: Seconds that the caller of a drain waits beyond the drain's own time limit.
+DRAIN_MARGIN = 10.0
+#: Seconds that the caller of a drain without a limit waits: it does not know the node's own limit.
+DRAIN_LONGEST = 3600.0
+
+
+class AdminClient:
+    """Asks the node behind `channel`.
+
+    timeout: seconds per call, None = the channel's default. All methods raise OrbitError: Unimplemented when the peer
+    is not an orbit-lite node, ConversionError when its answer is incomplete or contradicts itself.
+    """
+
+    def __init__(self, channel: Any) -> None:
+        self._stub = lite.NodeAdminStub(channel)
+
+    async def status(self, *, timeout: float | None = None) -> NodeReport:
+        """Return the node's identity and status."""
+        return NodeReportConverter.from_proto(await self._stub.get_status(lite.GetStatusRequest(), timeout=timeout))
+
+    async def nodes(self, *, timeout: float | None = None) -> tuple[NodeView, ...]:
+        """Return the cluster as the node sees it, the node itself included."""
+        answer = await self._stub.list_nodes(lite.ListNodesRequest(), timeout=timeout)
+        return each(fields(answer), "nodes", NodeViewConverter.from_proto)
+
+    async def actors(
+        self, addressable_type: str | None = None, *, limit: int | None = None, timeout: float | None = None
+    ) -> ActorListing:
+        """Return the active actors of one type or of all; limit None: the node's default."""
+        request = lite.ListActorsRequest(addressable_type or "", limit or 0)
+        return ActorListingConverter.from_proto(await self._stub.list_actors(request, timeout=timeout))
+
+    async def view(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorView | None:
+        """Return an actor if it is active on the node."""
+        request = lite.ListActorsRequest(reference=AddressableReferenceConverter.to_proto(reference))
+        answer = await self._stub.list_actors(request, timeout=timeout)
+        return next(iter(ActorListingConverter.from_proto(answer).actors), None)
+
+    async def actor(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorReport:
+        """Return what the cluster knows of an actor. Raises PermissionDenied for remote callers."""
+        request = lite.GetActorRequest(AddressableReferenceConverter.to_proto(reference))
+        return ActorReportConverter.from_proto(await self._stub.get_actor(request, timeout=timeout))
+
+    async def find(
+        self,
+        addressable_type: str = "",
+        prefix: str = "",
+        *,
+        limit: int | None = None,
+        parked: bool = False,
+        after: AddressableReference | None = None,
+        timeout: float | None = None,
+    ) -> tuple[AddressableReference, ...]:
+        """Return actors whose state the cluster keeps; see `NodeAdministration.find`."""
+        request = lite.FindActorsRequest(addressable_type, prefix, limit or 0, parked)
+        if after is not None:
+            request.after = AddressableReferenceConverter.to_proto(after)
+        answer = await self._stub.find_actors(request, timeout=timeout)
+        return each(fields(answer), "actors", AddressableReferenceConverter.from_proto)
+
+    async def change_call(
+        self, reference: AddressableReference, name: str, *, cancel: bool, timeout: float | None = None
+    ) -> None:
+        """Cancel a scheduled call, or retry it now. Raises PermissionDenied for remote callers."""
+        request = lite.ChangeCallRequest(AddressableReferenceConverter.to_proto(reference), name, cancel)
+        await self._stub.change_call(request, timeout=timeout)
+
+    async def transactions(
+        self,
+        id: str = "",
+        *,
+        limit: int | None = None,
+        in_doubt: bool = False,
+        resolved: bool = False,
+        here: bool = False,
+        timeout: float | None = None,
+    ) -> TransactionListing:
+        """Return transactions; see ListTransactionsRequest in admin.proto."""
+        request = lite.ListTransactionsRequest(id, limit or 0, in_doubt, resolved, here)
+        return TransactionListingConverter.from_proto(await self._stub.list_transactions(request, timeout=timeout))
+
+    async def resolve(
+        self, id: str, *, is_commit: bool, operator: str, reason: str, timeout: float | None = None
+    ) -> TransactionView:
+        """Decide how a transaction ends. Raises PermissionDenied for remote callers."""
+        request = lite.ResolveTransactionRequest(id, is_commit, operator, reason)
+        return TransactionViewConverter.from_proto(await self._stub.resolve_transaction(request, timeout=timeout))
+
+    async def drain(
+        self, limit: float | None = None, *, stop: bool = False, timeout: float | None = None
+    ) -> DrainSummary:
+        """Drain the node and wait for it. limit: seconds for the drain, None = the node's own; stop: then end the node.
+
+        timeout: None = as long as the drain may take. Raises PermissionDenied for remote callers.
+        """
+        if timeout is None:
+            timeout = DRAIN_LONGEST if limit is None else limit + DRAIN_MARGIN
+        request = lite.DrainRequest(0 if limit is None else max(1, to_ms(limit)), stop)
+        answer = await self._stub.drain(request, timeout=timeout)
+        return DrainSummary(answer.finished_calls, answer.cancelled_calls)
+
+    async def identify(self, *, timeout: float | None = None) -> Announcement:
+        """Ask the node who it is. Raises ClusterError when it belongs to another cluster."""
+        answer = await self._stub.get_identity(lite.GetIdentityRequest(), timeout=timeout)
+        return AnnounceResponseConverter.from_proto(answer)
+
+    async def announce(self, announcement: Announcement, *, timeout: float | None = None) -> Announcement:
+        """Tell the node who we are, and return who it is. Raises ClusterError when it belongs to another cluster."""
+        answer = await self._stub.announce(AnnounceRequestConverter.to_proto(announcement), timeout=timeout)
+        return AnnounceResponseConverter.from_proto(answer)
