@@ -40,7 +40,7 @@ fi
 use_faster_python_and_disk() {
     # pyenv builds Python without optimizations, which costs a tenth of the time.
     unoptimized=$(python3 -c 'import sysconfig as s
-    print("" if "--enable-optimizations" in s.get_config_var("CONFIG_ARGS") else s.get_python_version())') || unoptimized=
+print("" if "--enable-optimizations" in s.get_config_var("CONFIG_ARGS") else s.get_python_version())') || unoptimized=
     if [[ -z ${PYTHON:-} && $unoptimized ]] && command -v micromamba >/dev/null; then
         optimized=$PWD/.cache/python-$unoptimized
         if [[ -x $optimized/bin/python ]] || from_conda_forge "$optimized" "python=$unoptimized.*"; then
