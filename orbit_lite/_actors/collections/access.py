@@ -138,6 +138,15 @@ class Access:
                     return page.rows[0][1]
             page = await self._read(GetRows, [key])
 
+    async def get_several(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
+        """Return what `get` would, for the keys that one read of the store settles."""
+        page = await self._read(GetRows, keys[:PAGE_ITEMS])
+        with self._buffer.lock:
+            view = self._view()
+            if not self._buffer.covers(self._space, page):
+                return {}
+            return {key: stored if (data := view.get(key)) is IN_STORE else data for key, stored in page.rows}
+
     async def scan(
         self,
         start: bytes,

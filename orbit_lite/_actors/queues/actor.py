@@ -122,7 +122,9 @@ class QueueActor:
             line.summary.is_paused = True
         elif operation == QueueOperation.UNPAUSE:
             line.summary.is_paused = False
-        for notification in parse_notifications(news):
+        notifications = parse_notifications(news)
+        await line.expect([notification.ticket for notification in notifications])
+        for notification in notifications:
             await self._apply(notification)
 
         is_held = self._has_old_runs and await self._is_held_by_restore()

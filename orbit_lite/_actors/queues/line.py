@@ -10,6 +10,7 @@ A child may also go ahead in the slot of its lender; see `holders`.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from orbit_lite._actors.queues.declaring import Limits
@@ -103,6 +104,12 @@ class Line:
         self.holders.idle.end_postponements()
 
     # ------------------------------------------------------------ notifications, which may come twice
+
+    async def expect(self, tickets: Iterable[Ticket]) -> None:
+        """Prepare for notifications about these tickets, so that they share one read of the store."""
+        may_wait = [ticket for ticket in tickets if ticket.id not in self.holders]
+        if len(may_wait) > 1:
+            await self._table.read_ahead([(waiting_in(lane_of(ticket.key)), rank(ticket)) for ticket in may_wait])
 
     async def enter(self, ticket: Ticket) -> None:
         """Let a ticket wait. If it waits already, it may get a lender in place of one that has no slot."""

@@ -9,7 +9,7 @@ the deletion of each such row, so the table leaves out deletions of rows that th
 from __future__ import annotations
 
 import json
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -63,6 +63,19 @@ class Table:
         self._unflushed: dict[str, Any] = {}
         #: The keys of those changes that add a row.
         self._added: set[str] = set()
+        #: What `read_ahead` has found last, by the whole key. `flush` removes the rows that it changes.
+        self._read_ahead: dict[bytes, bytes | None] = {}
+
+    async def read_ahead(self, rows: Iterable[tuple[Group[Any], str]]) -> None:
+        """Read rows together, for each of which `get` would ask the store."""
+        whole_keys = []
+        for group, key in rows:
+            page = self._pages.get(group.name)
+            if page is not None and key >= page.end:
+                whole_keys.append((group.name + key).encode())
+        self._read_ahead = {}
+        if len(whole_keys) > 1:
+            self._read_ahead = await self._spaces.reader(QUEUE).get_several(whole_keys)
 
     async def get(self, group: Group[_Value], key: str = "") -> _Value | None:
         """Return the value of a row, if there is one."""
@@ -73,7 +86,11 @@ class Table:
         if whole_key in self._unflushed:
             value: _Value | None = self._unflushed[whole_key]
             return value
-        data = await self._spaces.reader(QUEUE).get(whole_key.encode())
+        stored_key = whole_key.encode()
+        if stored_key in self._read_ahead:
+            data = self._read_ahead[stored_key]
+        else:
+            data = await self._spaces.reader(QUEUE).get(stored_key)
         return group.parse(json.loads(data)) if data else None
 
     async def first(self, group: Group[_Value]) -> Row[_Value] | None:
@@ -145,6 +162,8 @@ class Table:
         rows: dict[bytes, bytes | None] = {}
         for whole_key, value in self._unflushed.items():
             rows[whole_key.encode()] = None if value is None else _ENCODER.encode(value).encode()
+        for changed_key in rows.keys() & self._read_ahead.keys():
+            del self._read_ahead[changed_key]
         self._unflushed.clear()
         self._added.clear()
         if rows:

@@ -328,6 +328,27 @@ async def test_a_run_that_need_not_wait_costs_its_queue_only_the_rows_of_its_slo
     assert rows == {"written": 3, "deleted": 1}  # the holder, and the summary in both turns
 
 
+async def test_runs_that_enter_a_long_queue_together_share_its_reads(monkeypatch):
+    def read(journal, questions, read=Journal.read):
+        reads.extend(each for each in questions if getattr(each, "space", None) == QUEUE)
+        return read(journal, questions)
+
+    reads = []
+    monkeypatch.setattr(Journal, "read", read)
+    seen = Seen()
+    cls = jobs(Queue("q", concurrency=1), seen)
+    async with MemoryNode(actors=[cls]) as node:
+        runs = await launch(node, cls, "a" * 100, seconds=5)
+        await asyncio.sleep(1)
+        reads.clear()
+        works = [node.actor(cls, f"late-{number}").work for number in range(50)]
+        runs += await asyncio.gather(*(node.launch(work, "b", 0, queue_key="a") for work in works))
+        await asyncio.sleep(1)
+        assert 0 < len(reads) < 10
+        await finish(runs)
+    assert seen.order == "a" * 100 + "b" * 50
+
+
 @pytest.mark.parametrize(("delay", "most"), [(0, 1), (11, 3)])
 async def test_a_backlog_does_not_poll_even_if_its_queue_is_slow(monkeypatch, delay, most):
     async def slowly(self, count, grant=Line.grant):
