@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import lru_cache
 from hashlib import sha256
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
@@ -108,6 +109,7 @@ class TimedPosition(NamedTuple):
         return f"{self.edition:08x}{self.due:012x}{self.lane}"
 
 
+@lru_cache
 def lane_of(key: str) -> str:
     """Return the lane of a queue key."""
     return sha256(key.encode()).hexdigest()[:24]
@@ -168,6 +170,7 @@ READY: Final[Group[str]] = Group("r", str)
 TIMED: Final[Group[str]] = Group("t", str)
 
 
+@lru_cache
 def waiting_in(lane: str) -> Group[Ticket]:
     """Return the group with the waiting tickets of a queue key."""
     return Group("w" + lane, _parse_ticket)
