@@ -34,13 +34,14 @@ def hang_up(http, stream, peer):
     peer.shutdown(socket.SHUT_WR)
 
 
-def serve(listener, answer):
+def serve(listener, answer, may_answer):
     http = H2Connection(H2Configuration(client_side=False))
     http.initiate_connection()
     with listener, listener.accept()[0] as peer, suppress(OSError):
         while data := peer.recv(65536):
             for event in http.receive_data(data):
                 if isinstance(event, StreamEnded):
+                    may_answer.wait()
                     answer(http, event.stream_id, peer)
             peer.sendall(http.data_to_send())
 
@@ -61,11 +62,20 @@ def serve(listener, answer):
     ],
 )
 def test_what_a_proxy_does_to_a_call(sides, shape, answer, code, words):
+    def call():
+        # grpcio asks for a stream's headers only after it has sent the request, and ignores an earlier HTTP status.
+        replies = method(b"")
+        may_answer.set()
+        list(replies)
+
+    may_answer = threading.Event()
+    if shape == "unary_unary":
+        may_answer.set()
     listener = socket.create_server(("127.0.0.1", 0))
     method = sides.stub(shape, target=f"127.0.0.1:{listener.getsockname()[1]}")
-    proxy = threading.Thread(target=serve, args=(listener, answer), daemon=True)
+    proxy = threading.Thread(target=serve, args=(listener, answer, may_answer), daemon=True)
     proxy.start()
-    status, details = sides.failure(lambda: list(method(b"")))
+    status, details = sides.failure(call)
     sides.channel.close()
     proxy.join()
     assert status == code
