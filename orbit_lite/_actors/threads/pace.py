@@ -40,6 +40,8 @@ _NOTABLE: Final = 0.1
 #: Seconds of one nap of the thread that is first in line, and its naps at most. A loop that stays behind stops no job.
 _NAP: Final = 0.005
 _MAX_NAPS: Final = 20
+#: Naps in a row without CPU after which the process counts as idle. During fewer, the loop may only wait for a core.
+_IDLE_NAPS: Final = 5
 #: Seconds for which a kind is remembered after it has delayed the loop.
 _MEMORY: Final = 60.0
 #: Seconds for which such a kind rests at most.
@@ -150,11 +152,13 @@ class Pace:
 
     def _wait_for_loop(self) -> None:
         """Sleep until the loop is on time, or nobody uses the GIL: the loop may need a lock that this thread holds."""
+        idle_naps = 0
         for _ in range(_MAX_NAPS):
             before = time.process_time()
             time.sleep(_NAP)
             is_idle = time.process_time() - before < _NAP / 10
-            if is_idle or self._lag() < _TICK + _LATE:
+            idle_naps = idle_naps + 1 if is_idle else 0
+            if idle_naps >= _IDLE_NAPS or self._lag() < _TICK + _LATE:
                 return
 
     def _lag(self) -> float:
