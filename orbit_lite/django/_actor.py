@@ -22,6 +22,7 @@ from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.states import RunState, StepState
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.execution.step_calls import StepCall
+from orbit_lite._actors.workflows.replay.sizes import text_of
 from orbit_lite._runtime.django import close_connections
 from orbit_lite._runtime.program import LOADED_WITH
 from orbit_lite._values.arguments import parse_arguments
@@ -51,8 +52,15 @@ def actor_class(task: Task, backend: Any, options: Options) -> type:
 def _new_workflow(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
     async def run(self: TaskActor, call: Any) -> Any:
         perform = _await_task if iscoroutinefunction(self.task.func) else _call_task
-        options = self.options
-        return await self.context.step("task", perform, self, call, retries=options.retries, backoff=options.backoff)
+        return await self.context.step(
+            "task",
+            perform,
+            self,
+            call,
+            retries=self.options.retries,
+            backoff=self.options.backoff,
+            retry_if=lambda _: not self.has_returned,
+        )
 
     run.__name__ = name
     return run
@@ -65,6 +73,8 @@ class TaskActor:
     backend: ClassVar[Any]
     options: ClassVar[Options]
     context: ActorContext
+    #: The task has returned in the latest attempt. If its value cannot be saved, a retry would only repeat its effect.
+    has_returned = False
 
     @property
     def host(self) -> RunHost:
@@ -129,6 +139,7 @@ class _Progress:
 
     def __init__(self, owner: TaskActor, call: Call, failures: Sequence[Failure]) -> None:
         self._owner = owner
+        owner.has_returned = False
         self.sender = type(owner.backend)
         self.attempt = Attempt(node=str(owner.context.node_id), began=owner.host.now())
         used_retries = failures[-1].attempt if failures and failures[-1].due else 0  # an operator's retry begins anew
@@ -151,8 +162,14 @@ class _Progress:
         return result.task.func(*context, *result.args, **result.kwargs)
 
     def succeed(self, value: object) -> TaskResult:
-        """Return the result of a task that has returned. Raises TypeError or ValueError if its value is no JSON."""
+        """Return the result of a task that has returned.
+
+        Raises TypeError or ValueError if its value is no JSON, and SerializationError if the value is too large.
+        """
+        self._owner.has_returned = True
+        self.is_last = True
         self.attempt["value"] = as_json(value)
+        text_of(self.attempt, None, "the task's return value")  # before `task_finished` reports a success
         return self._result("SUCCESSFUL")
 
     def fail(self, error: BaseException) -> TaskResult:

@@ -391,3 +391,22 @@ def test_a_node_refuses_a_group_that_cannot_work(orbit_node):
 
     with pytest.raises(ConfigurationError, match=r"broken\.lock"):
         orbit_node.register(group)
+
+
+@virtual_time
+async def test_a_result_that_is_too_large_fails_its_job_once_with_a_public_error(orbit_node, caplog):
+    group = Jobs("large")
+    lengths = []
+
+    @group.job(retries=3)
+    async def pad(length):
+        lengths.append(length)
+        return "x" * length
+
+    orbit_node.register(group)
+    run = await pad.launch(1_000_000)
+    with pytest.raises(OrbitError, match=r"past the limit of 900,000 \(reference"):
+        await run.result()
+    assert lengths == [1_000_000]
+    assert "orbit_lite.errors.SerializationError" in caplog.text
+    assert "_Unsaved" not in caplog.text

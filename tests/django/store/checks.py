@@ -12,7 +12,7 @@ from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 from django.utils import timezone
 
-from orbit_lite import AddressableNotFound, ConfigurationError, WorkflowCancelled
+from orbit_lite import AddressableNotFound, ConfigurationError, SerializationError, WorkflowCancelled
 from orbit_lite.django import Backend, setup
 from orbit_lite.testing import virtual_time
 from store import tasks
@@ -108,6 +108,21 @@ def test_times_are_naive_without_use_tz(node):
 
 def test_a_traceback_names_the_line_of_the_task(node):
     assert 'raise SoldOut("no tea")' in finished(tasks.sell.enqueue()).errors[0].traceback
+
+
+def test_a_return_value_that_is_too_large_fails_the_task_and_the_signal_says_so(node, heard):
+    result = finished(tasks.pad.enqueue(1_000_000))
+    assert [error.exception_class for error in result.errors] == [SerializationError]
+    assert "past the limit of 900,000" in result.errors[0].traceback
+    assert heard[result.id]["task_finished"] == [facts(result)]
+
+
+@pytest.mark.parametrize(("work", "args"), [(tasks.pad, [1_000_000]), (tasks.no_json, [])])
+@virtual_time
+async def test_a_task_whose_return_value_cannot_be_saved_is_not_repeated(node, heard, work, args):
+    result = await after(20_000, await work.using(backend="patient").aenqueue(*args))
+    assert (result.status, result.attempts) == ("FAILED", 1)
+    assert [sent["status"] for sent in heard[result.id]["task_finished"]] == ["FAILED"]
 
 
 def test_a_task_enqueues_a_task(node):

@@ -78,3 +78,8 @@ meeting = threading.Barrier(2, timeout=20)
 async def meet():
     await sync_to_async(add.func)(1)
     await sync_to_async(meeting.wait)()
+
+
+@task
+def pad(length):
+    return "x" * length

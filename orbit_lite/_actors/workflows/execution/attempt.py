@@ -70,6 +70,12 @@ _CANCEL_POLL: Final = 0.005
 class _Unsaved(SerializationError):
     """The step has run, and its result cannot be saved. Another attempt would only repeat its effect."""
 
+    def as_public(self) -> SerializationError:
+        """Return the exception for the workflow, the log and the saved traceback."""
+        public = SerializationError(self.message)
+        public.__cause__ = self.__cause__
+        return public
+
 
 class StepAttempt(ABC):
     """The base of the kinds of attempts. `run` needs a task of its own.
@@ -91,6 +97,7 @@ class StepAttempt(ABC):
     _call_class = StepCall
     _holds_actors = False
     _failed_at = 0
+    _has_unsaved_result = False
     _late_threads: Sequence[Job] = ()
     _waits_for_child = False
 
@@ -261,6 +268,7 @@ class StepAttempt(ABC):
 
     def _text_of(self, result: object) -> str:
         request = self.request
+        text = ""
         try:
             name = request.result_name
             text = write_step_result(result, request.form, name)
@@ -268,7 +276,8 @@ class StepAttempt(ABC):
                 return text_of(result, request.form, name)
             return check_size(text, name)
         except SerializationError as error:
-            advice = "" if request.form else "; annotate what its function returns, or return JSON values"
+            needs_annotation = request.form is None and not text
+            advice = "; annotate what its function returns, or return JSON values" if needs_annotation else ""
             raise _Unsaved(error.message + advice) from error
 
     def _outcome(self, event: StepEvent) -> StepRow:
@@ -302,6 +311,9 @@ class StepAttempt(ABC):
         return error
 
     async def _fail(self, error: BaseException) -> None:
+        if isinstance(error, _Unsaved):
+            self._has_unsaved_result = True
+            error = error.as_public()
         self._exception = error
         error = self._as_told(error)
         self._failed_at = self._host.now()
@@ -321,7 +333,7 @@ class StepAttempt(ABC):
             return True
         request.cause = error
         # A retry would repeat an effect: a call that cannot be saved, a transaction of the method, or the whole step.
-        is_applied = calls is None or self._row is not None or isinstance(error, _Unsaved)
+        is_applied = calls is None or self._row is not None or self._has_unsaved_result
         if not is_applied and not calls and await self._let_earlier_event_pass():
             return False
 
@@ -343,8 +355,7 @@ class StepAttempt(ABC):
             self._keep_failure(row, f"it is tried again in {pause / 1000:.1f} s")
         else:
             row = self._outcome(StepEvent.FAIL)
-            told = SerializationError(error.message) if isinstance(error, _Unsaved) else error
-            row.problem, row.error = texts_of(told)
+            row.problem, row.error = texts_of(error)
             row.calls = calls or []
             row.is_applied = is_applied
             self._ledger.date(request, row, self._failed_at)
