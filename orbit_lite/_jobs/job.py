@@ -25,6 +25,7 @@ from orbit_lite._jobs.blocking import BlockingRun
 from orbit_lite._jobs.definition import JobDefinition
 from orbit_lite._jobs.routes import Router, refuse_blocking
 from orbit_lite.config import Duration
+from orbit_lite.errors import AddressableNotFound, ConnectError, OrbitError, SerializationError
 from orbit_lite.model import AddressableReference
 
 __all__ = ["Job"]
@@ -95,14 +96,14 @@ class Job(Generic[_Parameters, _Result]):
         start = self._start(self._caller(context), args, keywords)
         if context is not None:
             return await workflows.primitives.launch_job(context, start, [self._id, *args], keywords)
-        return WorkflowRun(start.target, await start.save())
+        return WorkflowRun(start.target, await self._save(start))
 
     def launch_sync(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> BlockingRun[_Result]:
         """`launch` for synchronous code."""
         refuse_blocking()
         route = self._router.route_to(self.name)
         start = self._start(route.caller, args, keywords)
-        return BlockingRun(WorkflowRun(start.target, route.wait(start.save)), route)
+        return BlockingRun(WorkflowRun(start.target, route.wait(lambda: self._save(start))), route)
 
     def run(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> Coroutine[Any, Any, _Result]:
         """Start a run, and return its result. In a workflow the run is a child, and is cancelled with its parent."""
@@ -138,7 +139,20 @@ class Job(Generic[_Parameters, _Result]):
     def _start(self, caller: ActorCaller, args: Sequence[object], keywords: dict[str, Any]) -> Launch:
         run_id = self._id or secrets.token_hex(16)
         target = self._target(caller, run_id)
-        return Launch(target, run_id, arguments_for(target.method, args, keywords))
+        try:
+            return Launch(target, run_id, arguments_for(target.method, args, keywords))
+        except OrbitError as error:
+            error.add_note(f"The job {self.name} was not launched. It takes ({target.method.parameters}).")
+            if isinstance(error, SerializationError):
+                error.add_note("A parameter without an annotation takes only JSON values.")
+            raise
+
+    async def _save(self, start: Launch) -> str:
+        try:
+            return await start.save()
+        except (AddressableNotFound, ConnectError) as error:
+            error.add_note(f"A launch needs a running node that hosts the job {self.name}: see `orbit-lite serve`.")
+            raise
 
     def __repr__(self) -> str:
         return f"<Job {self.name}>"

@@ -28,7 +28,7 @@ from orbit_lite.django._actor import actor_class, workflow_name
 from orbit_lite.django._discovery import declared_tasks, mark_of
 from orbit_lite.django._options import Options
 from orbit_lite.django._results import Call, Report, as_json, result_of
-from orbit_lite.errors import AddressableNotFound, ConfigurationError
+from orbit_lite.errors import AddressableNotFound, ConfigurationError, ConnectError
 from orbit_lite.model import AddressableReference, Json
 
 __all__ = ["Backend", "setup"]
@@ -114,6 +114,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
             await caller.invoke(self._actor_of(task, result_id), f"{workflow_name(task.queue_name)}$start", arguments)
         except AddressableNotFound as error:
             error.add_note(_WHERE_TASKS_ARE)
+            raise
+        except ConnectError as error:
+            error.add_note("`enqueue` needs a running node: start it with `manage.py orbit_serve`.")
             raise
         return result_id
 

@@ -66,6 +66,11 @@ def test_the_command_keeps_tasks_in_a_folder_by_default(reserve_port, monkeypatc
         assert "no problem" in python("-m", "orbit_lite", "actors", "check", "--actors", "orbit_lite.django:setup")
 
 
+def test_enqueue_without_a_node_names_the_command(reserve_port, monkeypatch):
+    monkeypatch.setenv("ORBIT_ENDPOINT", f"http://127.0.0.1:{reserve_port()}")
+    assert "manage.py orbit_serve" in python("-c", "from store.tasks import add; add.enqueue(2)", status=1)
+
+
 def test_the_command_reports_a_wrong_option():
     assert "--data-dir" in python("-m", "django", "orbit_serve", "--data-dri", "data", status=2)
     assert not Path("tasks.orbit").exists()

@@ -158,7 +158,7 @@ async def test_a_job_gets_its_arguments_as_a_direct_call_would(node, args, keywo
     [((), {}), ((1,), {}), (("a", "b"), {}), (("a",), {"lang": 1}), (("a",), {"lnag": "de"}), ((object(),), {})],
 )
 def test_wrong_arguments_are_refused_before_any_call(node, args, keywords):
-    with pytest.raises(OrbitError):
+    with pytest.raises(OrbitError, match=r"job shop\.send was not launched"):
         send.launch_sync(*args, **keywords)
     with pytest.raises(ConfigurationError, match="does not run"):  # a call would have started it
         _ = node.system
@@ -294,7 +294,7 @@ async def test_under_faults_each_launch_makes_one_run(cluster):
 
 @virtual_time
 async def test_a_test_that_forgets_to_register_reaches_no_other_cluster(orbit_node):
-    with pytest.raises(AddressableNotFound, match=r"shop\.send"):
+    with pytest.raises(AddressableNotFound, match=r"needs a running node that hosts the job shop\.send"):
         await send.launch("ann")
 
 
@@ -410,3 +410,21 @@ async def test_a_result_that_is_too_large_fails_its_job_once_with_a_public_error
     assert lengths == [1_000_000]
     assert "orbit_lite.errors.SerializationError" in caplog.text
     assert "_Unsaved" not in caplog.text
+
+
+@virtual_time
+async def test_the_log_names_a_job_that_a_deploy_has_dropped_while_its_runs_are_open(orbit_node, caplog):
+    without_nap = Jobs("shop")
+    without_nap.job(send.function)
+    # A restart drops only the types that a setup function has registered.
+    await orbit_node.restart(actors=[lambda registry: registry.register(jobs)])
+    runs = [await nap.launch(1_000) for _ in range(3)]
+    runs += [await nap.using(after="2m").launch(1) for _ in range(3)]
+    await asyncio.sleep(10)
+    await orbit_node.restart(actors=[lambda registry: registry.register(without_nap)])
+    await asyncio.sleep(300)
+    assert caplog.text.count("no node hosts shop.nap") == 1
+    await asyncio.sleep(600)
+    assert caplog.text.count("no node hosts shop.nap") == 2
+    await orbit_node.restart(actors=[jobs])
+    assert [await run.result() for run in runs] == [None] * 6

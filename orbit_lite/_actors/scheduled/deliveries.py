@@ -72,6 +72,10 @@ _MAX_FAILING: Final = 100
 _RECOUNT: Final = 10.0
 #: The attempt whose pause, about a minute, repeats while a driver waits for its receiver's class.
 _NO_HOST_ATTEMPT: Final = 7
+#: From this attempt on, the log names the missing class. A restart of its only node usually ends earlier.
+_NO_HOST_WARNING_ATTEMPT: Final = 5
+#: Seconds between two warnings about the same missing class.
+_NO_HOST_WARNING_INTERVAL: Final = 600.0
 
 #: A scheduled call as the store has it.
 SavedCall: TypeAlias = lite.RecordedCall
@@ -141,6 +145,7 @@ class Deliveries:
         self._for_drivers = Admission(_AT_ONCE, _AT_ONCE)
         self._begun = 0  # attempts so far
         self._failing: set[int] = set()  # calls that would be parked if they did not repeat
+        self._next_warnings: dict[str, float] = {}  # by the actor types that no node hosts, in the loop's time
 
     def start(self, calls: InvocationHandler) -> None:
         """Begin. calls: makes a call wherever the actor lives."""
@@ -338,6 +343,8 @@ class Deliveries:
         counted_attempts = update.attempts
         if has_no_host:
             counted_attempts = min(counted_attempts, _NO_HOST_ATTEMPT)
+            if update.attempts >= _NO_HOST_WARNING_ATTEMPT:
+                self._warn_of_missing_type(actor_from_text(call.target).addressable_type)
         elif call.every:
             counted_attempts = min(counted_attempts, SCHEDULED_ATTEMPTS - 1)
         pause = scheduled_pause(error, counted_attempts, random.random())
@@ -351,6 +358,17 @@ class Deliveries:
             _log.error(
                 "the call %r that %s scheduled has failed %d times: %s", call.name, actor, update.attempts, error
             )
+
+    def _warn_of_missing_type(self, actor_type: str) -> None:
+        now = asyncio.get_running_loop().time()
+        if now < self._next_warnings.get(actor_type, now):
+            return
+        self._next_warnings[actor_type] = now + _NO_HOST_WARNING_INTERVAL
+        _log.warning(
+            "no node hosts %s, so its runs wait, and runs that have begun keep their slots in queues: "
+            "deploy its code, or see `orbit-lite actors rename` and `orbit-lite actors delete`",
+            actor_type,
+        )
 
     async def _recount(self) -> None:
         """Forget the failing calls that have succeeded, or were cancelled or parked. Raises OrbitError."""
