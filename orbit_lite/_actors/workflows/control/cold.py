@@ -50,6 +50,7 @@ from orbit_lite.background import create_task
 from orbit_lite.errors import CommitRefused, LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, Change, ChangeSet, Json, Life, Records
 from orbit_lite.model._rows import ActorPage, GetActors
+from orbit_lite.model.identifiers import actor_caches
 from orbit_lite.model.records import UNCLAIMED, delivery_of
 
 _Result = TypeVar("_Result")
@@ -104,10 +105,14 @@ class ColdCalls:
         self._calls[call] = None
         try:
             if operation == "start":
-                return await self._launch_in_order(call, actor_type, workflow)
-            return await _attempt(call, self._ended_run(call, actor_type, name, operation))
+                view = await self._launch_in_order(call, actor_type, workflow)
+            else:
+                view = await _attempt(call, self._ended_run(call, actor_type, name, operation))
         finally:
             del self._calls[call]
+        if view is not None:  # the caches know the actor now, and no cell will close for it
+            actor_caches.note_deactivation(len(shared.cells))
+        return view
 
     def cut_off(self) -> None:
         """End the calls if the node has lost its lease, so that their callers ask another node in time."""

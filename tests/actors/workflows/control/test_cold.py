@@ -16,6 +16,7 @@ from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._store.journal import Journal
 from orbit_lite.errors import CommitRefused, InvocationFailed, RunNotFound
 from orbit_lite.model import AddressableReference, Attempt, Change, ChangeSet, InvocationRequest
+from orbit_lite.model.identifiers import _referred_once
 from orbit_lite.model.records import UNCLAIMED
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
@@ -115,6 +116,15 @@ async def test_only_the_run_itself_activates_an_actor_without_hooks(cls, expecte
         assert ((await records._peek(run.actor)).epoch == UNCLAIMED) == (cls is not Counting)
         with pytest.raises(RunNotFound):
             await run.status()
+
+
+@virtual_time
+async def test_the_caches_of_actors_do_not_grow_with_the_runs_that_wait(activations):
+    async with busy_node() as node:
+        for key in range(1_500):
+            await node.launch(node.actor(Job, key).run, "a")
+        assert len(activations) < 10
+        assert _referred_once.cache_info().currsize < 1_100
 
 
 @virtual_time
