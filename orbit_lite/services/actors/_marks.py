@@ -20,7 +20,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final
 
-from orbit_lite.errors import ClusterError, ParseError, Status
+from orbit_lite.errors import ClusterError, ConfigurationError, ParseError, Status
 from orbit_lite.model import NodeId, NodeInfo, NodeView
 from orbit_lite.model._formats import MARK_TAG, TO_METADATA
 from orbit_lite.model.shards import read_ports
@@ -88,7 +88,10 @@ class Marks:
         senders = str(call.metadata.get(_FROM_METADATA) or "").split()
         if (self._is_own(receiver) and self._knows(senders)) or call.method.path in _FOR_ALL:
             return
-        self.update()
+        try:
+            self.update()
+        except ConfigurationError:  # the node listens before its consensus starts
+            raise _refusal(f"{self._node_id} is starting, and does not know its cluster yet") from None
         if not self._is_own(receiver):
             raise _refusal(f"the call is meant for another node than {self._node_id}, which has this address now")
         if not self._knows(senders):
