@@ -10,6 +10,7 @@ import pytest
 
 from orbit_lite import IdempotencyKeyReused, InvocationFailed, OrbitNode, actor, step_key
 from orbit_lite._actors.runs.reading import saved_run, saved_steps
+from orbit_lite._store.journal import Journal
 from orbit_lite.testing import virtual_time
 
 pytestmark = pytest.mark.real_loop
@@ -285,3 +286,16 @@ async def test_a_key_finds_its_run_while_that_is_open_and_ten_minutes_longer(nod
     assert await node.actor("Job", "1").invoke("flow", "flow", idempotency_key="k") == 1
     await asyncio.sleep(3600)
     assert await keyed.flow("flow") == 2
+
+
+@pytest.mark.slow
+def test_calls_run_once_beside_such_transactions_if_the_database_reads_slowly(node, request, tmp_path, monkeypatch):
+    read = Journal.read
+
+    async def read_slowly(journal, questions, **options):
+        pages = await read(journal, questions, **options)
+        await asyncio.sleep(0.01)  # so the next transaction is on its way
+        return pages
+
+    monkeypatch.setattr(Journal, "read", read_slowly)
+    test_calls_run_once_while_transactions_keep_changing_the_own_actor(node, "pg", request, tmp_path)

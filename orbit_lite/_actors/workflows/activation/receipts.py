@@ -8,6 +8,7 @@ guards a receipt, so each activation finds all receipts of earlier activations.
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from dataclasses import replace
 from typing import Final, cast
@@ -65,6 +66,10 @@ class Receipts:
                 await records.commit(replace(changes, changes=(*changes.changes, own_change)))
                 return
             except CommitRefused as error:  # the transaction that holds the actor may have come first
+                await asyncio.sleep(0)  # the journal reports the refusals of an entry before its commits
+                if activation.version > version and proposals_left and error.retryable:
+                    version = activation.version  # during a read, the actor's next transaction would come first again
+                    continue
                 [page] = await records.read([GetActors([activation.actor])])
                 [saved] = cast(ActorPage, page).actors
                 if saved.epoch != epoch:
