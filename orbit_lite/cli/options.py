@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import ExitStack, asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -120,14 +121,31 @@ def run(work: Coroutine[Any, Any, _T]) -> _T:
 @contextmanager
 def ended_by_sigterm() -> Iterator[None]:
     """Let SIGTERM raise SystemExit, so that this process first ends its helpers and removes its unfinished files."""
+    import signal
+    import threading
+
     from orbit_lite._system.signals import TERMINATE, handling
 
+    signals_by_exit: dict[BaseException | None, int] = {}
+    report = sys.unraisablehook
+
     def end(number: int, _: object) -> None:
-        raise SystemExit(128 + number)
+        ending = SystemExit(128 + number)
+        signals_by_exit[ending] = number
+        raise ending
+
+    def repeat_or_report(dropped: sys.UnraisableHookArgs) -> None:
+        """Repeat a signal that has interrupted a finalizer, whose exceptions Python drops."""
+        if dropped.exc_type is SystemExit and dropped.exc_value in signals_by_exit:
+            threading.Timer(0.1, signal.raise_signal, [signals_by_exit[dropped.exc_value]]).start()
+        else:
+            report(dropped)
 
     with ExitStack() as stack:
         with suppress(ValueError):  # only the main thread can handle signals
             stack.enter_context(handling(TERMINATE, end))
+            sys.unraisablehook = repeat_or_report
+            stack.callback(setattr, sys, "unraisablehook", report)
         yield
 
 
