@@ -23,6 +23,14 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} nodes answer, and the cluster cannot lose another one."
           runbook: docs/cluster/alerts.md#orbitquorumatrisk
+      - alert: OrbitVotersMissing
+        expr: max by (job) (orbit_raft_voters_missing and orbit_raft_has_leader == 1) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: the cluster lacks {{ $value }} of the voters that it should have."
+          runbook: docs/cluster/alerts.md#orbitvotersmissing
       - alert: OrbitNoLeader
         expr: orbit_raft_has_leader == 0
         for: 1m

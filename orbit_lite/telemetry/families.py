@@ -41,6 +41,7 @@ HELP: Mapping[str, str] = {
     "orbit_raft_has_leader": "1 if this node knows the leader.",
     "orbit_raft_is_leader": "1 if this node is the leader.",
     "orbit_raft_is_learner": "1 if this node gets the log but has no vote.",
+    "orbit_raft_voters_missing": "How many more voters the cluster should have with its present members.",
     "orbit_raft_is_running": "0 if this node has dropped out of Raft, for example because its disk failed.",
     "orbit_raft_term": "This node's Raft term, which grows with each election.",
     "orbit_raft_leader_changes_seen_total": "Leaders that this node has seen elected.",

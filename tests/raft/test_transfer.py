@@ -196,8 +196,14 @@ class Asking(MemoryTransport):
             yield piece
 
 
-def test_a_node_gets_no_vote_before_it_has_the_whole_state() -> None:
-    """Otherwise the nodes that have it could leave the cluster."""
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_a_node_gets_no_vote_before_it_has_the_whole_state(is_busy: bool) -> None:
+    """Otherwise the nodes that have it could leave the cluster. In a busy cluster it never has the latest entry."""
+
+    async def write(node: RaftConsensus) -> None:
+        while is_busy:
+            await node.propose("book", b"y")
+            await asyncio.sleep(0.04)
 
     async def scenario() -> None:
         shop = Shop()
@@ -214,12 +220,15 @@ def test_a_node_gets_no_vote_before_it_has_the_whole_state() -> None:
         one, two = nodes
         await one.propose("book", b"x")
         await one.take_snapshot()
+        shop.network.delay = 0.05
+        writer = asyncio.create_task(write(one))
         with pytest.raises(ChangeRefused, match=r"state yet: no member sends it the state of 'book'.*blocked"):
             await one.add_node(B, timeout=10.0)
         assert one.core.configuration.learners == {B}
         transports[B].is_blocked = False
         await one.promote(B)
         assert not two.lacks
+        assert writer.cancel() == is_busy
         await shop.stop(A, B)
 
     run(scenario())

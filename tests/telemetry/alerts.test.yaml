@@ -30,6 +30,28 @@ tests:
               runbook: docs/cluster/alerts.md#orbitnoquorum
               code: ORB-3001
 
+  - name: Nodes get their votes within minutes, a replacement does not, and a node that is cut off knows nothing
+    interval: 1m
+    input_series:
+      - series: orbit_raft_voters_missing{job="orbit", instance="a"}
+        values: 2x3 0x16 1x20
+      - series: orbit_raft_has_leader{job="orbit", instance="a"}
+        values: 1x40
+      - series: orbit_raft_voters_missing{job="orbit", instance="b"}
+        values: 2x40
+      - series: orbit_raft_has_leader{job="orbit", instance="b"}
+        values: 0x40
+    alert_rule_test:
+      - { eval_time: 3m, alertname: OrbitVotersMissing, exp_alerts: [] }
+      - { eval_time: 19m, alertname: OrbitVotersMissing, exp_alerts: [] }
+      - eval_time: 30m
+        alertname: OrbitVotersMissing
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit }
+            exp_annotations:
+              summary: "orbit: the cluster lacks 1 of the voters that it should have."
+              runbook: docs/cluster/alerts.md#orbitvotersmissing
+
   - name: A store outgrows the free space
     interval: 1m
     input_series:

@@ -82,6 +82,8 @@ class Patient:
     parked: int = 0
     #: The repeating calls that it has seen fail too often.
     failing: int = 0
+    #: How many more voters the cluster should have, as far as the node knows.
+    missing_voters: int = 0
     #: The actor types that it hosts.
     types: frozenset[str] = frozenset()
 
@@ -169,6 +171,7 @@ def _quorum(cluster: _Cluster) -> _Found:
     away = [name for name in voters if not cluster.takes_part(name)]
     there = len(voters) - len(away)
     count = f"{there} of {len(voters)} voters take part, and {needed} are needed"
+    shortage = list(_too_few_voters(cluster, cluster.raft))
     if not cluster.has_quorum:
         yield (
             Verdict.BAD,
@@ -181,12 +184,31 @@ def _quorum(cluster: _Cluster) -> _Found:
     elif away:
         spare = there - needed
         yield Verdict.ADVICE, f"{count}: {spare or 'no'} more may fail", f"start {' and '.join(away)} again"
-    elif len(voters) == 1:
-        is_alone = len(cluster.raft.members) == 1
-        evidence = f"only {voters[0]} votes: nobody takes over when it fails"
-        yield (Verdict.FINE, evidence, "") if is_alone else (Verdict.ADVICE, evidence, "add a node: then three vote")
-    else:
+    elif len(cluster.raft.members) == 1:
+        yield Verdict.FINE, f"only {voters[0]} votes: nobody takes over when it fails", ""
+    elif not shortage:
         yield Verdict.FINE, f"{count}; {cluster.raft.leader} leads in term {cluster.raft.term}", ""
+    if cluster.has_quorum:
+        yield from shortage
+
+
+def _too_few_voters(cluster: _Cluster, raft: RaftReport) -> _Found:
+    """Bad if members that should vote do not. Advice if the cluster lacks the members to survive a loss."""
+    voters = cluster.voters
+    missing = next(patient.missing_voters for patient in cluster.patients if patient.raft is raft)
+    reasons = "".join(f"; {member.why_no_vote}" for member in raft.members if member.why_no_vote)
+    if missing:
+        yield (
+            Verdict.BAD,
+            f"the cluster should have {len(voters) + missing} voters, but has {len(voters)}{reasons}",
+            "a learner votes once it has all data and keeps up; if this lasts, check its disk and its network",
+        )
+    elif len(voters) < 3 and len(raft.members) > 1:
+        risk = "votes: nobody takes over when it fails" if len(voters) == 1 else "vote: neither may fail"
+        fix = "add a node: then three vote"
+        if reasons or len(raft.members) > 2:
+            fix = "three nodes need the role voter, which `orbit-lite invite` gives by default"
+        yield Verdict.ADVICE, f"only {' and '.join(voters)} {risk}{reasons}", fix
 
 
 def _etcd(cluster: _Cluster) -> _Found:

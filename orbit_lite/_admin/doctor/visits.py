@@ -92,6 +92,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         paused_queues=tuple((quote(one.name), one.depth) for one in queues.queues if one.is_paused and one.depth),
         parked=int(counts.get("orbit_actor_recorded_calls_parked", 0)),
         failing=int(counts.get("orbit_actor_recorded_calls_failing", 0)),
+        missing_voters=int(counts.get("orbit_raft_voters_missing", 0)),
         is_held=any("`orbit-lite resume`" in warning for warning in status.warnings),
         types=frozenset(map(quote, status.node.capabilities.addressable_types)),
     )

@@ -80,6 +80,7 @@ def _document(report: RaftReport) -> Json:
                 "state": member.state or None,
                 "match_index": member.match_index,
                 "silence_seconds": member.silence,
+                "why_no_vote": member.why_no_vote or None,
             }
             for member in report.members
         ],
@@ -100,6 +101,7 @@ def _print(report: RaftReport) -> None:
     pairs += [("failed", report.failure)] if report.failure else []
     pairs += [("waits", report.waits)] if report.waits else []
     pairs += [("fault", report.fault)] if report.fault else []
+    pairs += [("no vote", member.why_no_vote) for member in report.members if member.why_no_vote]
     print_pairs(pairs)
     print()
     print_table(

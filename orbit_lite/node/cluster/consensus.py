@@ -1,15 +1,15 @@
-"""A node's part in consensus: its log, its transport, the state machines that every log has, and who votes."""
+"""A node's part in consensus: its log, its transport, and the state machines that every log has."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from orbit_lite._admin.status.disks import DiskWatch, folder_bytes
 from orbit_lite._admin.status.readiness import ConsensusFacts
@@ -20,7 +20,6 @@ from orbit_lite._store.machine import ACTORS, RecordsMachine
 from orbit_lite._store.sqlite.opening import distrust
 from orbit_lite._two_phase.ledger import DECISIONS
 from orbit_lite._two_phase.machine import DecisionMachine
-from orbit_lite.background import Tasks
 from orbit_lite.converters.records import ENTRY_VERSION, actor_from_text
 from orbit_lite.directory.replicated.machine import DirectoryMachine
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
@@ -28,12 +27,12 @@ from orbit_lite.model import Identity, LiteCommand, LiteKind, NodeId
 from orbit_lite.model._formats import allowed_version, past_release
 from orbit_lite.node._local import LocalNode
 from orbit_lite.node.cluster._erasure import Eraser
+from orbit_lite.node.cluster._voters import MOST_VOTERS, Voters, next_voter
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.naming import KeptName, check_name, keep_name, kept_name
 from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
 from orbit_lite.node.settings.values import derived_seed_id
 from orbit_lite.raft import (
-    FollowerStatus,
     FoundedApart,
     JoinRefused,
     RaftConsensus,
@@ -41,7 +40,6 @@ from orbit_lite.raft import (
     StoreCorrupt,
     StoreFailed,
 )
-from orbit_lite.raft.core.progress import ProgressState
 from orbit_lite.raft.machines import machines_in, version_name
 from orbit_lite.raft.replica import parts_of
 from orbit_lite.security import SecurityRecord
@@ -66,14 +64,6 @@ _HAND_OVER = 1.0
 
 #: So many actors of an entry are looked up; more probably live on all members.
 _FEW = 8
-#: As etcd and Consul advise; a majority of seven survives the loss of three.
-MOST_VOTERS: Final = 7
-
-#: Seconds between two checks of the members, and how long a node may be silent and still be promoted.
-_PAUSE = 0.25
-_FRESH = 1.0
-#: Seconds for a change to be committed.
-_STEP = 4.0
 
 
 class ReplicatedState:
@@ -217,7 +207,12 @@ class NodeConsensus(ReplicatedState):
             start=self._start,
             drain=self._hand_over,
             close=self._close,
-            samples=lambda: [*self.consensus.samples(), *feed.samples(), *self._disks.samples()],
+            samples=lambda: [
+                *self.consensus.samples(),
+                *feed.samples(),
+                *self._disks.samples(),
+                *self._voters.samples(),
+            ],
         )
 
     def _failed(self, failure: OrbitError) -> None:
@@ -226,7 +221,7 @@ class NodeConsensus(ReplicatedState):
 
     def _joined(self) -> None:
         keep_name(self._folder, KeptName(self.consensus.node_id, is_member=True))
-        for warning in self.warnings():
+        for warning in super().warnings():  # a node that has just joined is not expected to vote yet
             _log.warning("%s", warning)
 
     def _notify_homes(self, actors: Sequence[str]) -> None:
@@ -254,6 +249,7 @@ class NodeConsensus(ReplicatedState):
             erase=self._eraser.erase_now,
             resume=self._resume,
         )
+        admin._why_no_vote = self._voters.why_no_vote
         return [*raft_services(self.consensus, voters_only={CERTIFICATES}), AdmissionService(self._joins), admin]
 
     def _finish_restore(self) -> None:
@@ -290,6 +286,10 @@ class NodeConsensus(ReplicatedState):
             await self.consensus.propose(CERTIFICATES, encode(Revoke(name, int(time.time()))), timeout=_HAND_OVER)
         except OrbitError as error:  # the leader has removed itself
             _log.warning("%s is removed, but its certificate still counts: `orbit-lite cert revoke`: %s", name, error)
+
+    def warnings(self) -> tuple[str, ...]:
+        """Also warn while the cluster has too few voters."""
+        return *super().warnings(), *self._voters.warnings()
 
     def standing(self) -> ConsensusFacts:
         consensus = self.consensus
@@ -375,55 +375,3 @@ def _founders(node_id: NodeId, config: NodeConfig) -> Mapping[NodeId, str]:
     if any(seed == derived_seed_id(url) for seed, url in config.seed_nodes.items()):
         return {}  # a founder must be known by its name, not only by its address
     return {node_id: "", **config.seed_nodes}
-
-
-def next_voter(voters: int, followers: Iterable[FollowerStatus]) -> NodeId | None:
-    """Return the learner that should vote next, or None. voters: how many there are, the leader included."""
-    wanted = 1 + voters % 2
-    ready = [
-        follower.node_id
-        for follower in followers
-        if not follower.is_voter and follower.state is ProgressState.REPLICATE and follower.silence < _FRESH
-    ]
-    return min(ready) if len(ready) >= wanted and voters + wanted <= MOST_VOTERS else None
-
-
-class Voters:
-    """Promotes new nodes to voters, if that lets the cluster survive the loss of one more node. Only the leader acts.
-
-    Two voters are no safer than one: the loss of either stops the cluster. So nodes are promoted in pairs, and the
-    number of voters grows from one to three, five and seven. A cluster of one keeps running when a second node joins
-    and leaves. Other nodes stay learners, which also host actors. Operators can promote any member.
-    """
-
-    def __init__(self, consensus: RaftConsensus, *, may_vote: Callable[[NodeId], bool]) -> None:
-        """may_vote: whether a node was admitted as a voter."""
-        self._consensus = consensus
-        self._may_vote = may_vote
-        self._tasks = Tasks()
-
-    def start(self) -> None:
-        """Start promoting learners, once consensus has started."""
-        self._tasks.spawn(self._run(), "voters")
-
-    async def close(self) -> None:
-        """Stop promoting learners."""
-        await self._tasks.cancel()
-
-    async def _run(self) -> None:
-        consensus = self._consensus
-        while consensus.is_running:
-            node_id = None
-            if consensus.is_leader():
-                status = consensus.status()
-                followers = [one for one in status.followers if one.is_voter or self._may_vote(one.node_id)]
-                node_id = next_voter(len(status.configuration.voters), followers)
-            if node_id is None:
-                await asyncio.sleep(_PAUSE)
-                continue
-            try:
-                await consensus.promote(node_id, timeout=_STEP)
-                _log.info("node %s votes in cluster %s now", node_id, consensus.cluster_id)
-            except OrbitError as error:  # it has left, or another node leads
-                _log.info("node %s does not vote yet: %s", node_id, error)
-                await asyncio.sleep(_PAUSE)

@@ -26,7 +26,10 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RaftMemberReport:
-    """A member. state, match_index, silence (seconds): known to the leader only; empty and zero on other nodes."""
+    """A member. state, match_index, silence (seconds): known to the leader only; empty and zero on other nodes.
+
+    why_no_vote: what keeps a learner from a vote that the cluster needs; also known to the leader only.
+    """
 
     node_id: NodeId
     address: str
@@ -34,6 +37,7 @@ class RaftMemberReport:
     state: str = ""
     match_index: int = 0
     silence: float = 0.0
+    why_no_vote: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +122,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
         self._addresses = addresses
         self._erase = erase
         self._resume = resume
+        self._why_no_vote: Callable[[NodeId], str] = lambda _: ""  # set by a node, which promotes learners itself
 
     async def get_raft_status(self, get_raft_status_request: lite.GetRaftStatusRequest) -> lite.GetRaftStatusResponse:
         consensus = self._consensus
@@ -131,6 +136,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
                 answer.state = follower.state.value
                 answer.match_index = follower.match_index
                 answer.silence_seconds = follower.silence
+                answer.why_no_vote = "" if member.voter else self._why_no_vote(member.node_id)
             members.append(answer)
         return lite.GetRaftStatusResponse(
             node_id=str(status.node_id),

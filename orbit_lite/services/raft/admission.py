@@ -151,14 +151,20 @@ class JoinHandler:
                 waited = asyncio.get_running_loop().time() - began
                 if waited > _PATIENCE:
                     raise
-            is_silent = waited >= _STEP and consensus.core.confirmed_by(node_id) == (0, 0)
-            if is_silent and not was_member and consensus.core.configuration.member(node_id) is not None:
+            if not was_member and self._is_silent(node_id):
                 await consensus.remove_node(node_id, timeout=_STEP)
                 raise ChangeRefused(
                     f"{node_id} takes nothing from this cluster, and was not added: start it with --join and the "
                     "address of a member"
                 )
             await asyncio.sleep(_PAUSE)
+
+    def _is_silent(self, node_id: NodeId) -> bool:
+        """Return whether a learner has no entry and answers no heartbeat. Its first entries may take long to arrive."""
+        return any(
+            follower.node_id == node_id and not follower.match_index and follower.silence >= _STEP
+            for follower in self._consensus.status().followers
+        )
 
     # ------------------------------------------------------------ the leader
 

@@ -97,6 +97,23 @@ def test_a_member_that_is_down_is_bad_although_the_cluster_works() -> None:
     assert "`orbit-lite raft remove c`" in found["members"].fix
 
 
+def test_two_voters_survive_no_loss() -> None:
+    found = wrong(patient(A, contact(B), members="ab"), patient(B, contact(A), members="ab"))["quorum"]
+    assert (found.verdict, found.evidence) == (Verdict.ADVICE, f"only {A} and {B} vote: neither may fail")
+
+
+@pytest.mark.parametrize(("missing", "verdict"), [(1, Verdict.BAD), (0, Verdict.ADVICE)])
+def test_two_voters_of_three_members_are_found_with_the_leaders_reason(missing: int, verdict: Verdict) -> None:
+    """No voter is missing if the third member was not invited as a voter."""
+    leader = patient(A)
+    assert leader.raft is not None
+    *voters, third = leader.raft.members
+    raft = replace(leader.raft, members=(*voters, replace(third, voter=False, why_no_vote="the reason")))
+    found = wrong(patient(B), replace(leader, raft=raft, missing_voters=missing), patient(C))["quorum"]
+    assert found.verdict is verdict
+    assert found.evidence.endswith("; the reason")
+
+
 def test_a_voter_that_has_left_consensus_does_not_count() -> None:
     """It answers, but its disk is full."""
     broken = patient(C, free_bytes=0, sync=None)

@@ -2,12 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import errno
+from contextlib import AsyncExitStack
+
 import pytest
 
+from orbit_lite import OrbitNode
+from orbit_lite._admin.doctor.checks import Verdict, examine
+from orbit_lite.cli._cluster.doctor import see
 from orbit_lite.model import NodeId
 from orbit_lite.node.cluster.consensus import next_voter
-from orbit_lite.raft import FollowerStatus
+from orbit_lite.raft import FollowerStatus, RaftConfig
 from orbit_lite.raft.core.progress import ProgressState
+from orbit_lite.rpc import Channel
+from orbit_lite.services import AdminClient
+from tests.raft.test_transfer import Book, File
 
 B, C = NodeId("b"), NodeId("c")
 
@@ -33,3 +43,55 @@ def test_votes_are_given_if_they_let_the_cluster_survive_one_more_loss(
     voters: int, learners: list[FollowerStatus], expected: NodeId | None
 ) -> None:
     assert next_voter(voters, learners) == expected
+
+
+class BookOnFullDisk(Book):
+    def restore_pieces(self, index, pieces):
+        raise OSError(errno.ENOSPC, "the disk is full")
+
+
+async def until_doctor_says(node, words):
+    """Return the finding about the quorum, once it has these words."""
+    while True:
+        for finding in examine(await see(node.url, 30.0)):
+            if finding.check == "quorum" and words in finding.evidence:
+                return finding
+        await asyncio.sleep(0.1)
+
+
+async def status_of(node):
+    async with Channel.from_url(node.url) as channel:
+        return await AdminClient(channel).status()
+
+
+@pytest.mark.slow
+@pytest.mark.idle_time
+async def test_a_learner_without_the_state_is_reported_and_holds_back_only_a_lone_partner(tmp_path):
+    async with AsyncExitStack() as stack:
+
+        def make(name, book=Book, **place):
+            config = RaftConfig(snapshot_trailing_entries=0)
+            machines = {"book": book(File())}
+            return OrbitNode(
+                node_id=name, port=0, data_dir=tmp_path / name, consensus=config, machines=machines, **place
+            )
+
+        first = await stack.enter_async_context(make("a", new_cluster=True))
+        await first.consensus.propose("book", b"line")
+        await first.consensus.take_snapshot()
+        healthy = await stack.enter_async_context(make("b", join=[first.url]))
+        assert (await status_of(first)).warnings == ()
+
+        await stack.enter_async_context(make("c", BookOnFullDisk, join=[first.url]))
+        finding = await until_doctor_says(first, "(default:c) does not have the cluster's state yet: it has no room")
+        assert finding.verdict is Verdict.BAD
+        assert finding.evidence.startswith("the cluster should have 3 voters, but has 1;")
+        for node in first, healthy:
+            status = await status_of(node)
+            assert status.warnings == ("the cluster should have 3 voters, but has 1: `orbit-lite doctor` says why",)
+            assert status.metrics["orbit_raft_voters_missing"] == 2
+
+        await stack.enter_async_context(make("d", join=[first.url]))
+        assert (await until_doctor_says(first, "3 of 3 voters")).verdict is Verdict.FINE
+        assert first.consensus.status().configuration.learners == {C}
+        assert (await status_of(first)).warnings == ()

@@ -3142,7 +3142,9 @@ class GetRaftStatusResponse(_orbit.Message):
 
 @_orbit.message('orbit.lite.RaftMember')
 class RaftMember(_orbit.Message):
-    """A member as the leader sees it. Other nodes know only its id, address and vote."""
+    """A member as the leader sees it. Other nodes know only its id, address and vote.
+    why_no_vote: what keeps a learner from a vote that the cluster needs.
+    """
 
     node_id: str = _orbit.field(1, 'string')
     address: str = _orbit.field(2, 'string')
@@ -3150,6 +3152,7 @@ class RaftMember(_orbit.Message):
     state: str = _orbit.field(4, 'string')
     match_index: int = _orbit.field(5, 'uint64')
     silence_seconds: float = _orbit.field(6, 'double')
+    why_no_vote: str = _orbit.field(7, 'string')
 
 
 @_orbit.message('orbit.lite.TransferLeadershipRequest')

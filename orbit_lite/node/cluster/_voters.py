@@ -1,0 +1,123 @@
+"""Which members of a cluster vote, and why some do not vote yet."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from orbit_lite.background import Tasks
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import NodeId
+from orbit_lite.raft import FollowerStatus, RaftConsensus
+from orbit_lite.raft.core.progress import ProgressState
+from orbit_lite.raft.operations import Operations
+from orbit_lite.telemetry.metrics import Sample
+
+_log = logging.getLogger("orbit_lite.node")
+
+#: As etcd and Consul advise; a majority of seven survives the loss of three.
+MOST_VOTERS: Final = 7
+
+#: Seconds between two checks of the members, and how long a node may be silent and still be promoted.
+_PAUSE = 0.25
+_FRESH = 1.0
+#: Seconds for a change to be committed.
+_STEP = 4.0
+
+
+def next_voter(voters: int, followers: Iterable[FollowerStatus]) -> NodeId | None:
+    """Return the learner that should vote next, or None. voters: how many there are, the leader included."""
+    wanted = 1 + voters % 2
+    ready = [
+        follower.node_id
+        for follower in followers
+        if not follower.is_voter and follower.state is ProgressState.REPLICATE and follower.silence < _FRESH
+    ]
+    return min(ready) if len(ready) >= wanted and voters + wanted <= MOST_VOTERS else None
+
+
+class Voters:
+    """Promotes new nodes to voters, if that lets the cluster survive the loss of one more node. Only the leader acts.
+
+    Two voters are no safer than one: the loss of either stops the cluster. So nodes are promoted in pairs, and the
+    number of voters grows from one to three, five and seven. A cluster of one keeps running when a second node joins
+    and leaves. Other nodes stay learners, which also host actors. Operators can promote any member.
+    """
+
+    def __init__(self, consensus: RaftConsensus, *, may_vote: Callable[[NodeId], bool]) -> None:
+        """may_vote: whether a node was admitted as a voter."""
+        self._consensus = consensus
+        self._may_vote = may_vote
+        self._tasks = Tasks()
+        self._reasons: dict[NodeId, str] = {}  # by learner, from the latest check; empty for a learner that could vote
+
+    def start(self) -> None:
+        """Start promoting learners, once consensus has started."""
+        self._tasks.spawn(self._run(), "voters")
+
+    async def close(self) -> None:
+        """Stop promoting learners."""
+        await self._tasks.cancel()
+
+    @property
+    def missing(self) -> int:
+        """How many more voters the cluster should have with its present members. Every member knows this."""
+        if not self._consensus.is_running:
+            return 0
+        voters = len(self._consensus.core.configuration.voters)
+        possible = min(voters + len(self._candidates()), MOST_VOTERS)
+        wanted = possible if possible % 2 else possible - 1
+        return max(wanted - voters, 0)
+
+    def why_no_vote(self, node_id: NodeId) -> str:
+        """Return what keeps a learner from a vote that the cluster needs. Only the leader knows whether it keeps up."""
+        if not self._may_vote(node_id):
+            return f"{node_id} has no certificate with the role voter"
+        return self._reasons.get(node_id, "")
+
+    def warnings(self) -> tuple[str, ...]:
+        """Return a warning while voters are missing."""
+        missing = self.missing
+        if not missing:
+            return ()
+        voters = len(self._consensus.core.configuration.voters)
+        return (f"the cluster should have {voters + missing} voters, but has {voters}: `orbit-lite doctor` says why",)
+
+    def samples(self) -> list[Sample]:
+        return [Sample("orbit_raft_voters_missing", float(self.missing))]
+
+    def _candidates(self) -> list[NodeId]:
+        """Return the learners that may become voters."""
+        return sorted(filter(self._may_vote, self._consensus.core.configuration.learners))
+
+    async def _run(self) -> None:
+        while self._consensus.is_running:
+            if self._consensus.is_leader() and self.missing:
+                try:
+                    await self._check_candidates()
+                    await self._promote_ready()
+                except OrbitError as error:  # a learner has left or fallen behind, or another node leads
+                    _log.info("a learner does not vote yet: %s", error)
+            else:
+                self._reasons = {}
+            await asyncio.sleep(_PAUSE)
+
+    async def _check_candidates(self) -> None:
+        """Check all candidates before any is promoted: half of a pair would make the cluster less safe."""
+        operations = Operations(self._consensus._running())
+        candidates = self._candidates()
+        reasons = await asyncio.gather(*map(operations.why_no_vote, candidates))
+        self._reasons = dict(zip(candidates, reasons, strict=True))
+
+    async def _promote_ready(self) -> None:
+        consensus = self._consensus
+        while True:
+            status = consensus.status()
+            ready = [follower for follower in status.followers if self._reasons.get(follower.node_id) == ""]
+            node_id = next_voter(len(status.configuration.voters), ready)
+            if node_id is None:
+                return
+            await consensus.promote(node_id, timeout=_STEP)
+            _log.info("node %s votes in cluster %s now", node_id, consensus.cluster_id)
