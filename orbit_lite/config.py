@@ -8,6 +8,7 @@ out of range. So `5.0`, `"5s"` and `ORBIT_…_TIMEOUT=5s` mean the same everywhe
 from __future__ import annotations
 
 import dataclasses
+import difflib
 import math
 import operator
 import re
@@ -133,8 +134,6 @@ def shown(value: object) -> str:
 
 def suggestion(word: str, known: Iterable[str]) -> str:
     """Return ` (did you mean …?)` if one of the known words is close, else nothing."""
-    import difflib  # noqa: PLC0415  (only mistakes need it)
-
     close = difflib.get_close_matches(word[:100], list(known), 1)
     return f" (did you mean {close[0]}?)" if close else ""
 

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -67,8 +68,6 @@ class ActorDefinition:
         """Return a method by its name. Raises InvocationFailed (UNIMPLEMENTED, not executed) if there is none."""
         method = self.methods.get(name)
         if method is None:
-            import difflib  # noqa: PLC0415  (only mistakes need it)
-
             names = sorted(known for known in self.methods if "$" not in known)
             close = difflib.get_close_matches(name[:100], names, 1)
             hint = f"did you mean {close[0]}? " if close else ""

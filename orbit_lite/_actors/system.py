@@ -10,7 +10,7 @@ import contextlib
 import logging
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from itertools import islice
@@ -34,6 +34,7 @@ from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorRef, context_for
 from orbit_lite._actors.registry import ActorRegistry, actor
+from orbit_lite._actors.runs.listing import RunLister
 from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.subscriptions.subscribers import Subscribers
 from orbit_lite._actors.subscriptions.subscription import Attempt
@@ -131,11 +132,8 @@ class ActorSystem(Dispatcher):
         cells: dict[AddressableReference, Cell] = {}
         tasks = Tasks()
         in_flight = InFlight(config.call_memory_bytes)
-
-        def find_runs(records: Records, asked: FindRuns) -> Awaitable[object]:
-            return self._workflows.engine.lister.find(records, asked)
-
-        queries = Queries(records, catalog.indexes, {FindRuns: find_runs})
+        lister = RunLister(tasks.spawn)
+        queries = Queries(records, catalog.indexes, {FindRuns: lister.find})
         transactions = None
         if records is not None:
             transactions = Transactions(
@@ -161,7 +159,7 @@ class ActorSystem(Dispatcher):
         )
         self.deadlocks: DeadlockDetector = deadlocks
         batcher = Batcher(self.invoke, registry._workflows.queues.get)
-        engine = Engine(self, registry._workflows, deadlocks, batcher, tasks)
+        engine = Engine(self, registry._workflows, deadlocks, batcher, lister)
         self._workflows: LazyWorkflows = LazyWorkflows(engine, lambda: self._shared)
         makers = _host_queues(registry, batcher)
         note_programs(catalog, registry._workflows)

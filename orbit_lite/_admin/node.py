@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from orbit_lite._admin.status.readiness import Verdict
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import DrainOutcome
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite.actors import ActorSystem
@@ -15,9 +16,6 @@ from orbit_lite.raft import RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.security._protection import Protection
 from orbit_lite.telemetry import Sample
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.reports import Announcement
 
 
 class Settings(Protocol):

@@ -9,7 +9,6 @@ import time
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
 from typing import TYPE_CHECKING
 
 import orbit_lite
@@ -17,8 +16,11 @@ from orbit_lite._admin.data.editor import Editor
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.data.runs import Runs
 from orbit_lite._admin.node import Node
+from orbit_lite._admin.page.actions import Browsing, perform
+from orbit_lite._admin.page.runs import RUN_ACTIONS, RunPages
 from orbit_lite._admin.status.activity import ActivityService, NodeActivity
 from orbit_lite._admin.status.chronicle import Standing, short_name, state_of
+from orbit_lite._admin.status.overview import ClusterState, WatchedMember
 from orbit_lite._admin.status.polling import ClusterWatch
 from orbit_lite._admin.status.recent import Recent
 from orbit_lite._admin.status.stalls import Stalls
@@ -29,10 +31,7 @@ from orbit_lite.rpc.server._binding import is_wildcard, listen, listen_near
 from orbit_lite.telemetry.recorder import Recorder
 
 if TYPE_CHECKING:
-    from orbit_lite._admin.page.actions import Browsing
     from orbit_lite._admin.page.port import AdminPort
-    from orbit_lite._admin.page.runs import RunPages
-    from orbit_lite._admin.status.overview import ClusterState, WatchedMember
 
 __all__ = ["Visibility"]
 
@@ -66,7 +65,8 @@ class Visibility:
         self._node = node
         self._records = records
         self._runs = runs
-        self._editor = editor
+        self._run_pages = RunPages(runs, node.actors.transactions.records)
+        self._browsing = Browsing(node, records, editor)
         self._recorder = recorder
         self._stalls = stalls
         self._watch = ClusterWatch(node.directory, node.pool, self.activity, self._state)
@@ -80,18 +80,6 @@ class Visibility:
         self.past = Part(
             "activity", services=[ActivityService(self)], start=recent.start, close=recent.close, samples=recent.samples
         )
-
-    @cached_property
-    def _run_pages(self) -> RunPages:
-        from orbit_lite._admin.page.runs import RunPages  # noqa: PLC0415  (only for a node with a page)
-
-        return RunPages(self._runs, self._node.actors.transactions.records)
-
-    @cached_property
-    def _browsing(self) -> Browsing:
-        from orbit_lite._admin.page.actions import Browsing  # noqa: PLC0415  (only for a node with a page)
-
-        return Browsing(self._node, self._records, self._editor)
 
     async def _open(self) -> None:
         """Open the admin port, if one is configured. Raises IoError."""
@@ -140,9 +128,6 @@ class Visibility:
 
     async def act(self, token: str, request: Mapping[str, str]) -> str:
         """See `Subject`."""
-        from orbit_lite._admin.page.actions import perform  # noqa: PLC0415  (only for a node with a page)
-        from orbit_lite._admin.page.runs import RUN_ACTIONS  # noqa: PLC0415
-
         operator = self._node.protection._operator(token)
         if request.get("do") in RUN_ACTIONS:
             return await self._run_pages.change(operator, request)
@@ -212,8 +197,6 @@ class Visibility:
         )
 
     async def _state(self, now: float, members: Sequence[WatchedMember]) -> ClusterState:
-        from orbit_lite._admin.status.overview import ClusterState  # noqa: PLC0415  (only for viewers)
-
         node, has_log = self._node, self._node.config.raft
         state = ClusterState(
             cluster_id=node.config.cluster_id,

@@ -22,6 +22,7 @@ from orbit_lite._client.blocking import BlockingClient
 from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.rpc.client._loop_thread import refuse_coroutines
+from orbit_lite.security.credentials import ClusterCredentials
 
 _Result = TypeVar("_Result")
 
@@ -59,8 +60,6 @@ def refuse_blocking() -> None:
 
 @cache
 def _client_of(node: NodeAddress) -> BlockingClient:
-    from orbit_lite.security.credentials import ClusterCredentials  # noqa: PLC0415  # only workers need it
-
     if not node.url:
         raise ConfigurationError("a worker process cannot reach a node in memory: test this with an OrbitNode")
     credentials = None if node.files is None else ClusterCredentials(node.files, node.cluster_id)

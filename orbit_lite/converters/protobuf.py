@@ -18,8 +18,7 @@ class ProtobufCodec:
 
     def knows(self, cls: Any) -> bool:
         """Return whether it is a class that betterproto's compiler writes."""
-        # For any other class, `issubclass` would ask each of the hundreds of messages, since Message is an ABC.
-        return isinstance(cls, type) and betterproto.Message in cls.__mro__
+        return isinstance(cls, type) and issubclass(cls, betterproto.Message)
 
     def to_json(self, message: Any) -> Json:
         """Return the message as JSON. Raises SerializationError."""

@@ -1,17 +1,11 @@
 """HTTP/2 (RFC 9113) without sockets, clocks or tasks: bytes in, events and bytes out. It does not depend on gRPC."""
 
-from __future__ import annotations
-
-from typing import TYPE_CHECKING
-
 from orbit_lite import _lazy
+from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
 from orbit_lite.http2.errors import ErrorCode, LocalProtocolError
+from orbit_lite.http2.fields import Fields, HeaderBlock
 from orbit_lite.http2.http2_config import Http2Config
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.connection import LAST_STREAM_ID, Connection
-    from orbit_lite.http2.fields import Fields, HeaderBlock
-    from orbit_lite.http2.reading import FrameReader
+from orbit_lite.http2.reading import FrameReader
 
 __all__ = [
     "LAST_STREAM_ID",
@@ -25,11 +19,4 @@ __all__ = [
 ]
 
 
-_lazy.offer(
-    __name__,
-    {
-        "orbit_lite.http2.connection": "LAST_STREAM_ID Connection",
-        "orbit_lite.http2.fields": "Fields HeaderBlock",
-        "orbit_lite.http2.reading": "FrameReader",
-    },
-)
+_lazy.offer(__name__)

@@ -1,16 +1,12 @@
 """Assembles all parts into a node, with its settings, startup and shutdown, and provides the cluster client."""
 
-from typing import TYPE_CHECKING
-
 from orbit_lite import _lazy
 from orbit_lite._client.client import OrbitClient
 from orbit_lite.node._local import NodeState
 from orbit_lite.node.node import OrbitNode
 from orbit_lite.node.parts import DrainReport, StepResult
+from orbit_lite.node.settings.loading import LoadedConfig, Reload, load_config, reloadable
 from orbit_lite.node.settings.node_config import NodeConfig
-
-if TYPE_CHECKING:
-    from orbit_lite.node.settings.loading import LoadedConfig, Reload, load_config, reloadable
 
 __all__ = [
     "DrainReport",
@@ -26,4 +22,4 @@ __all__ = [
 ]
 
 
-_lazy.offer(__name__, {"orbit_lite.node.settings.loading": "LoadedConfig Reload load_config reloadable"})
+_lazy.offer(__name__)

@@ -7,12 +7,13 @@ import enum
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from orbit_lite._actors.ports import OtherNodes
 from orbit_lite._actors.scheduled.clock import Clock
 from orbit_lite._actors.workflows.catalog import schedule_tags
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
@@ -20,9 +21,6 @@ from orbit_lite.model._formats import MARK_TAG, RECEIPTS_TAG, STEPS_TAG, STEPS_V
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.reports import Announcement
 
 __all__ = ["ROWS_TAG", "STATUS", "LocalNode", "NodeState", "Peers"]
 
@@ -124,8 +122,6 @@ class LocalNode:
 
     def announcement(self) -> Announcement:
         """Return what the node tells its peers about itself."""
-        from orbit_lite._admin.status.reports import Announcement  # noqa: PLC0415  (only on request)
-
         info = self.info
         if self.state is NodeState.DRAINING and self._claims_its_actors:
             info = replace(info, status=NodeStatus.ACTIVE)

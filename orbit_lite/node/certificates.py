@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from orbit_lite._part import Part
 from orbit_lite._system.shell import shell_word
@@ -28,14 +27,17 @@ from orbit_lite.raft import RaftConsensus
 from orbit_lite.rpc import Endpoint
 from orbit_lite.security import ClusterFile, SecurityRecord
 from orbit_lite.security._origin import Origin
+from orbit_lite.security._session import SessionLog
+from orbit_lite.security._signing.tools import can_sign
+from orbit_lite.security.authority import Authority, draw_serial
 from orbit_lite.security.cluster_file import AUTHORITY_FILE
+from orbit_lite.security.credentials import CredentialFiles
+from orbit_lite.security.enrolment import EnrolmentService, join
 from orbit_lite.security.record import INVITED
+from orbit_lite.security.registrar import Registrar
 from orbit_lite.security.tokens import fingerprint
+from orbit_lite.security.upkeep import Upkeep
 from orbit_lite.storage import describe
-
-if TYPE_CHECKING:
-    from orbit_lite.security.authority import Authority
-    from orbit_lite.security.credentials import CredentialFiles
 
 __all__ = ["Certificates", "Certification", "Standing", "is_loopback", "standing_of", "with_cluster_file"]
 
@@ -216,8 +218,6 @@ class Certificates:
     @property
     def _can_renew(self) -> bool:
         """Whether the node can sign its own certificate."""
-        from orbit_lite.security._signing.tools import can_sign  # noqa: PLC0415  (only with a CA)
-
         return self.authority_file.exists() and can_sign()
 
     @property
@@ -229,8 +229,6 @@ class Certificates:
     def files(self) -> CredentialFiles | None:
         if self.standing is Standing.NONE:
             return None
-        from orbit_lite.security.credentials import CredentialFiles  # noqa: PLC0415  (only with TLS)
-
         own = self._config.security
         if self.standing is Standing.OWN and own.certificate is not None:
             key, roots = own.key or own.certificate, own.roots or own.certificate
@@ -288,8 +286,6 @@ class Certificates:
         return ClusterFile.read(self.file)._cluster_id != self._config.cluster_id
 
     def _found(self) -> None:
-        from orbit_lite.security.authority import Authority  # noqa: PLC0415  (only with a CA)
-
         now = int(time.time())
         authority = Authority.read(self.authority_file) or Authority.found(now)
         authority.write(self.authority_file)
@@ -302,7 +298,6 @@ class Certificates:
     def _refound(self, origin: Origin) -> None:
         """Give the node its first certificate of a restored cluster. `Registrar.found` then brings the log in line."""
         from orbit_lite._backup.keys import Keys, with_keys  # noqa: PLC0415  (most nodes never need it)
-        from orbit_lite.security.authority import Authority  # noqa: PLC0415
 
         now, realm = int(time.time()), self._config.cluster_id
         if (keys := Keys.of_node(self.file)) is None:
@@ -328,8 +323,6 @@ class Certificates:
 
     def _sign_own(self, authority: Authority, realm: str, roots: tuple[str, ...], founding: str) -> None:
         """Write the node's cluster file. realm: the cluster's name in its certificates."""
-        from orbit_lite.security.authority import draw_serial  # noqa: PLC0415  (only with a CA)
-
         authority.issue(
             replace(self._identity, cluster=realm),
             serial=draw_serial(),
@@ -343,8 +336,6 @@ class Certificates:
 
     def _renew_expired(self) -> None:
         """Renew a certificate that expired while the node was down. If all nodes were down, no other could renew it."""
-        from orbit_lite.security.authority import Authority, draw_serial  # noqa: PLC0415  (only with a CA)
-
         file, now = ClusterFile.read(self.file), int(time.time())
         if file.expires > now:
             return
@@ -361,8 +352,6 @@ class Certificates:
         replace(made, endpoints=file.endpoints, roots=file.roots, renamed=file.renamed).write(self.file)
 
     async def _enrol(self) -> ClusterFile:
-        from orbit_lite.security.enrolment import join  # noqa: PLC0415  (only with a CA)
-
         if self._config.cluster_file is not None:
             return await asyncio.to_thread(ClusterFile.read, self._config.cluster_file)
         if self._config.token is None:
@@ -377,11 +366,6 @@ class Certification:
         self, node: LocalNode, certificates: Certificates, consensus: RaftConsensus, *, changed: Callable[[], object]
     ) -> None:
         """changed: called in a thread after each change of the node's cluster file."""
-        from orbit_lite.security._session import SessionLog  # noqa: PLC0415  (only with a CA)
-        from orbit_lite.security.enrolment import EnrolmentService  # noqa: PLC0415
-        from orbit_lite.security.registrar import Registrar  # noqa: PLC0415
-        from orbit_lite.security.upkeep import Upkeep  # noqa: PLC0415
-
         self._consensus = consensus
         self._node = node
         self.registrar = Registrar(

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from orbit_lite._actors.calls.probation import Probation
 from orbit_lite._actors.tracing import traced
@@ -24,6 +24,7 @@ from orbit_lite.model import Homes, NodeId, NodeView, Records
 from orbit_lite.model._formats import RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
+from orbit_lite.node._launchers import KnownLaunchers
 from orbit_lite.node._local import IDS_TAG, Peers
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig
@@ -33,6 +34,7 @@ from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.security._protection import CertificateSource, Protection
 from orbit_lite.security.bearer import Authenticate
+from orbit_lite.security.guard import Guard
 from orbit_lite.services import (
     ActorsService,
     OrbitConnectionService,
@@ -47,9 +49,6 @@ from orbit_lite.services.actors._routes import Located, Routes
 from orbit_lite.services.actors.shards import Relaying, ShardsService
 from orbit_lite.services.callers import CLUSTER_METADATA
 from orbit_lite.telemetry import GRPC, Sample
-
-if TYPE_CHECKING:
-    from orbit_lite.security.guard import Guard
 
 __all__ = ["GrpcHosting", "Hosting", "make_pool", "make_protection"]
 
@@ -137,7 +136,7 @@ class Hosting:
         actors._workflows.engine.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
         actors._workflows.engine.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
         actors._workflows.engine.has_delays = lambda: steps > 3 and all_have(STEPS_TAG, other_than="3")
-        actors._workflows.engine.has_marks = actors._workflows.engine.is_upgraded
+        actors._workflows.engine.lister.is_upgraded = actors._workflows.engine.is_upgraded
         #: The parts that run actors, in the order in which they start.
         self.parts = [
             Part("probation", start=self.probation.load),
@@ -179,8 +178,6 @@ class GrpcHosting(Hosting):
         self._config = config
         self.actors._ownership.is_cut_off = is_cut_off
         if protection.guard is not None:
-            from orbit_lite.node._launchers import KnownLaunchers  # noqa: PLC0415  (only with TLS)
-
             self.actors._workflows.engine.launchers = KnownLaunchers(
                 config.cluster_id, self.actors.transactions.records
             )

@@ -35,6 +35,7 @@ from orbit_lite._admin.status.diagnosis import DiagnosisService
 from orbit_lite._admin.status.examiner import Examiner
 from orbit_lite._admin.status.health import NodeHealth
 from orbit_lite._admin.status.readiness import Facts, Verdict
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._admin.status.service import NodeAdminService
 from orbit_lite._admin.visibility import Visibility
 from orbit_lite._compat import old_calls
@@ -48,6 +49,7 @@ from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError, TimeoutError
 from orbit_lite.model import AddressableReference, Directory, Json, NodeId, NodeInfo
 from orbit_lite.node._local import LocalNode, NodeState
+from orbit_lite.node._process import Signals
 from orbit_lite.node._setup import Setup, SetupFunction, is_setup, load_actors, names_function
 from orbit_lite.node._wiring import Wiring
 from orbit_lite.node.certificates import Certificates, Certification, _as_restored, with_cluster_file
@@ -56,6 +58,7 @@ from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import OneStart, process_samples, shard_count
+from orbit_lite.node.settings.loading import Reload, reloadable
 from orbit_lite.node.settings.naming import check_folder, identified, remember_folder, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
@@ -78,8 +81,6 @@ from orbit_lite.telemetry.logs import change_level
 from orbit_lite.telemetry.tracing import untraced
 
 if TYPE_CHECKING:
-    from orbit_lite._admin.status.reports import Announcement
-    from orbit_lite.node.settings.loading import Reload
     from orbit_lite.node.shards.supervisor import Supervisor
 
 __all__ = ["NodeState", "OrbitNode"]
@@ -563,8 +564,6 @@ class OrbitNode(LocalNode, ActorAccess):
         Raises:
             StoreFailed: the disk had failed, and works again. Start a new node.
         """
-        from orbit_lite.node._process import Signals  # noqa: PLC0415  (only for a process of its own)
-
         self._is_embedded = False
         await self.__aenter__()
         try:
@@ -585,8 +584,6 @@ class OrbitNode(LocalNode, ActorAccess):
 
     def apply(self, new: NodeConfig) -> Reload:
         """Apply the settings that can change while the node runs. Return all changes, and which need a restart."""
-        from orbit_lite.node.settings.loading import reloadable  # noqa: PLC0415  (only for a reload)
-
         old = self.config  # partly filled in by the node
         said = with_raft(with_cluster_file(dataclasses.replace(new, data_dir=new.data_dir or old.data_dir)))
         said = _as_restored(said)

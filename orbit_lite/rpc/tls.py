@@ -13,6 +13,7 @@ from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from orbit_lite._runtime.host import HAS_SSL, ssl
+from orbit_lite._system.tls import add_missing_roots
 
 __all__ = [
     "Caller",
@@ -136,8 +137,6 @@ def client_context(cafile: str | None = None) -> ssl.SSLContext:
     """
     context = ssl.create_default_context(cafile=cafile)
     if cafile is None:
-        from orbit_lite._system.tls import add_missing_roots  # noqa: PLC0415  # clients without TLS start sooner
-
         add_missing_roots(context)
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
     return context

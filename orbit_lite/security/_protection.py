@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Collection, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from orbit_lite.background import Tasks
 from orbit_lite.errors import AuthenticationError, ConfigurationError
@@ -13,15 +13,13 @@ from orbit_lite.model import Identity, NodeId, Role, TransactionMessage
 from orbit_lite.rpc import ConnectionPool, Peer, Server, ServerCall, ServerConfig
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.security.bearer import Authenticate, TokenFile
+from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles, expiry
+from orbit_lite.security.guard import Guard
 from orbit_lite.security.permissions import Rules
 from orbit_lite.security.record import SecurityRecord
 from orbit_lite.security.security_config import SecurityConfig
 from orbit_lite.services.callers import AllowCall
 from orbit_lite.telemetry import Sample
-
-if TYPE_CHECKING:
-    from orbit_lite.security.credentials import ClusterCredentials, CredentialFiles
-    from orbit_lite.security.guard import Guard
 
 __all__ = ["Protection"]
 
@@ -87,9 +85,6 @@ class Protection:
                     "--new-cluster (in Python also secure=True), or set security.certificate"
                 )
             return
-        from orbit_lite.security.credentials import ClusterCredentials  # noqa: PLC0415  (only with TLS)
-        from orbit_lite.security.guard import Guard  # noqa: PLC0415
-
         realm = None if security.certificate is None else cluster  # the cluster's CA keeps its name through a restore
         self.credentials = ClusterCredentials(
             certificates.files, realm, identities=security.identities, is_revoked=certificates.record.is_revoked
@@ -115,8 +110,6 @@ class Protection:
         peer, now = call.peer, time.time()
         if self.guard is None or (peer.identity is not None and Role.NODE in peer.identity.roles):
             return  # a node calls for its clients, which it checks itself
-        from orbit_lite.security.credentials import expiry  # noqa: PLC0415  (only with TLS)
-
         self.guard(call)
         if peer.certificate is None or peer.identity is None or expiry(peer.certificate) >= now:
             return
@@ -205,8 +198,6 @@ class Protection:
 
     def _end_expired(self, now: float) -> None:
         """Close connections whose certificate has expired, unless the peer has a new one that is not revoked."""
-        from orbit_lite.security.credentials import expiry  # noqa: PLC0415  (only with TLS)
-
         record = self._certificates.record
 
         def has_expired(peer: Peer) -> bool:

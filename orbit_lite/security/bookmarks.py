@@ -12,6 +12,8 @@ from contextlib import suppress
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from orbit_lite._system.sockets import connect
+
 __all__ = ["bookmarks", "folder", "listens", "local_node"]
 
 #: Timeout in seconds for connecting to a local node.
@@ -47,8 +49,6 @@ def local_node(default: str) -> str:
 
 def listens(url: str) -> bool:
     """Return whether a server accepts connections at `scheme://host:port`."""
-    from orbit_lite._system.sockets import connect  # noqa: PLC0415  # clients that name their nodes start sooner
-
     try:
         parts = urlsplit(url)
         with connect(parts.hostname, parts.port or 0, _TIMEOUT):

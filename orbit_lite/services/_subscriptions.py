@@ -38,6 +38,9 @@ _EVENTS: Final = "/orbit.lite.Subscriptions/Events"
 _CHECK: Final = 1.0
 _CONTENTS: Final = [(kind.value, kind) for kind in (Kind.EVENT, Kind.DRAFT, Kind.VALUE)]
 
+_read_request = codec.decoder_of(lite.SubscribeRequest)
+_read_update = codec.decoder_of(lite.SubscriptionUpdate)
+
 
 @dataclass(eq=False, repr=False)
 class SubscriptionsService(lite.SubscriptionsBase):
@@ -145,7 +148,7 @@ def _send_now(call: ServerCall[bytes, bytes], updates: Sequence[Update]) -> int:
 
 def _read_topic(data: bytes, *, is_watch: bool) -> tuple[Topic, int]:
     """Return what a SubscribeRequest asks for, and how often it was forwarded. Raises OrbitError."""
-    (call, forwards), request = read_call(data), codec.decoder_of(lite.SubscribeRequest)(data)
+    (call, forwards), request = read_call(data), _read_request(data)
     if is_watch is not bool(request.method):
         raise ConversionError("method", "Watch needs one, and Events takes none")
     after = check_cursor(request.after)
@@ -176,9 +179,8 @@ async def subscribe_at(pool: ConnectionPool, url: str, topic: Topic, forwards: i
         try:
             async with calling as replies:
                 await replies.send_message(with_forwards(request, forwards), end=True)
-                read_update = codec.decoder_of(lite.SubscriptionUpdate)
                 async for wire in replies:
-                    fields = raw_state(read_update(wire))
+                    fields = raw_state(_read_update(wire))
                     for name, kind in _CONTENTS:
                         if name in fields:
                             yield Update(kind, fields.get("cursor", ""), fields[name], wire)

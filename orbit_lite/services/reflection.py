@@ -11,17 +11,15 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from functools import cache, cached_property
 from importlib.resources import files
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import betterproto
 
+from orbit_lite.codec.descriptors import DescriptorPool, ProtoFile
 from orbit_lite.errors import Status, quote
 from orbit_lite.rpc.server.routes import Servable
 from orbit_lite.services.streaming import ClosingService
 from orbit_proto.grpc.reflection import v1, v1alpha
-
-if TYPE_CHECKING:
-    from orbit_lite.codec.descriptors import DescriptorPool, ProtoFile
 
 __all__ = ["reflection_services"]
 
@@ -58,8 +56,6 @@ def shipped_descriptors() -> bytes:
 
 
 def _read_pool(descriptors: Iterable[bytes]) -> DescriptorPool:
-    from orbit_lite.codec.descriptors import DescriptorPool  # noqa: PLC0415  (most nodes never need it)
-
     pool = DescriptorPool()
     for descriptor_set in (shipped_descriptors(), *descriptors):
         pool.add_set(descriptor_set)

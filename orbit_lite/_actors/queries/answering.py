@@ -11,6 +11,7 @@ from orbit_lite._actors.indexes.fields import WAIT_SHARE, Indexes
 from orbit_lite._actors.indexes.filler import ActorKeys, Filler
 from orbit_lite._actors.queries.paging import Orders
 from orbit_lite._actors.queries.query import Asked, Found, IndexStatus, ListIndexes, Match, Search
+from orbit_lite._actors.queries.search import InDoubt, PageSearch
 from orbit_lite._actors.state import show_state
 from orbit_lite._values.record import UPGRADES
 from orbit_lite.background import Tasks
@@ -137,8 +138,6 @@ class Queries:
             raise TimeoutError(problem, executed=Executed.NO) from error
 
     async def _find(self, records: Records, filler: Filler, search: Search, timeout: float) -> Found:
-        from orbit_lite._actors.queries.search import InDoubt, PageSearch  # noqa: PLC0415  (only on request)
-
         loop = asyncio.get_running_loop()
         pause = _FIRST_PAUSE
         deadline = loop.time() + timeout

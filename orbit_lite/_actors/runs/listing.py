@@ -68,13 +68,11 @@ class RunLister:
 
     Args:
         spawn: starts a background task with a name.
-        is_upgraded: returns whether all members mark their runs, and know the record that says so.
     """
 
-    def __init__(
-        self, spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]], is_upgraded: Callable[[], bool]
-    ) -> None:
-        self.is_upgraded = is_upgraded
+    def __init__(self, spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]) -> None:
+        #: Whether all members mark their runs, and know the record that says so. A node sets it before it starts.
+        self.is_upgraded: Callable[[], bool] = lambda: False
         self._spawn = spawn
         self._check: asyncio.Task[None] | None = None
         self._ended_runs = 0

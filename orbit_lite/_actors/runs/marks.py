@@ -12,17 +12,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
+from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import RunState
 from orbit_lite._values.arguments import render_arguments
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, Records, StringKey
 from orbit_lite.model._rows import ActorPage, GetActors, SavedActor
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.runs.rows import RunRow
 
 #: The times at which the stores have the marks of each status. That of a paused run is due at once, and is then parked.
 MARK_TIMES: Final[Mapping[str, tuple[int, ...]]] = {RunState.FAILED: (FAILED_RUN_DUE,), RunState.PAUSED: (1, 0)}
@@ -59,8 +57,6 @@ def marked_id(mark: LaterCall) -> str:
 
 def lacks_mark(actor: AddressableReference, rows: Iterable[bytes | None], calls: Iterable[LaterCall]) -> bool:
     """Return whether one of these rows of runs needs a mark that is not among the calls."""
-    from orbit_lite._actors.runs.rows import RunRow  # noqa: PLC0415  (only where there are runs)
-
     names = {call.name for call in calls}
     runs = (RunRow.read(row) for row in rows if row is not None)
     return any(run.status in MARK_TIMES and mark_of(actor, run).name not in names for run in runs)

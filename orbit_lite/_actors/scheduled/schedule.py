@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta, tzinfo
 
+from cronsim import CronSim, CronSimError
+
 from orbit_lite._actors.calls.parameters import Binding, bind, name_arguments
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._values.arguments import (
@@ -142,8 +144,6 @@ def next_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
     """
     after = max(due, now)
     if is_cron(every):
-        from cronsim import CronSim, CronSimError  # noqa: PLC0415  (most programs have no such rule)
-
         try:
             times = (int(moment.timestamp() * 1000) for moment in CronSim(every, moment_of(after, zone)))
             return next(time for time in times if time > after)  # in an hour that repeats, cronsim may go back

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from orbit_lite._actors.state import StateCodec, StateType
 from orbit_lite._actors.turns.activation import Activation
@@ -14,14 +14,12 @@ from orbit_lite._actors.turns.buffer import NO_CHANGES, Changes
 from orbit_lite._actors.turns.frozen import thaw
 from orbit_lite._actors.turns.host import Host
 from orbit_lite._actors.turns.state_slot import StateSlot
+from orbit_lite._actors.turns.working_rows import WorkingRows
 from orbit_lite._store.prepared import prepared_state
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import Life
 from orbit_lite.model._limits import LARGEST_STATE
 from orbit_lite.model._rows import SpaceChange
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.turns.working_rows import WorkingRows
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -77,8 +75,6 @@ class WorkingState:
             if empty:
                 _warn_of_rename(self.host.reference.addressable_type, ", ".join(unknown), ", ".join(empty))
             if self.rows is None:
-                from orbit_lite._actors.turns.working_rows import WorkingRows  # noqa: PLC0415  (collections load it)
-
                 self.rows = WorkingRows(buffer, self.host, lambda: self.value)
         return self.rows
 

@@ -11,15 +11,13 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite.model import AddressableReference
 from orbit_lite.telemetry import tracing
 from orbit_lite.telemetry.metrics import CallStats, Sample
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.runs.rows import RunRow
 
 _STEPS = "orbit_workflow_step_duration_seconds"
 

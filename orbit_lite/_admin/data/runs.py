@@ -8,13 +8,18 @@ import logging
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
+from orbit_lite._actors.queues.listing import list_queues
 from orbit_lite._actors.queues.messages import QueueOperation
+from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.layout import STEPS
 from orbit_lite._actors.runs.query import FindRuns
+from orbit_lite._actors.runs.reading import latest_rows, saved_failures, saved_run, saved_trace, saved_traceback
+from orbit_lite._actors.runs.rows import RunRow, StepRow, child_id
+from orbit_lite._actors.runs.spaces import steps_range
 from orbit_lite._actors.runs.states import ENDED, StepKind, StepState
 from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.stops import ask_by_node, stop_run
@@ -47,10 +52,6 @@ from orbit_lite.services.callers import AllowCall, refuse_remote
 from orbit_lite.telemetry import Sample
 from orbit_lite.telemetry.logs import redact
 from orbit_proto.orbit import lite
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.runs.failures import Failure
-    from orbit_lite._actors.runs.rows import RunRow, StepRow
 
 _log = logging.getLogger("orbit_lite.node")
 
@@ -131,8 +132,6 @@ class Runs(lite.RunsBase):
     # ------------------------------------------------------------ one run
 
     async def _find(self, actor: AddressableReference, id: str) -> RunRow:
-        from orbit_lite._actors.runs.reading import saved_run  # noqa: PLC0415  (only on request)
-
         if (run := await saved_run(self._records, actor, id)) is None:
             problem = f"{quote(str(actor))} has no run {quote(id)!r}, or it has expired"
             raise ClusterError(problem, code=Status.NOT_FOUND)
@@ -145,10 +144,6 @@ class Runs(lite.RunsBase):
 
     async def get(self, actor: AddressableReference, id: str, limit: int, before: bytes) -> lite.GetRunResponse:
         """Return a run with its last steps; see GetRunRequest. Raises OrbitError."""
-        from orbit_lite._actors.runs.reading import latest_rows, saved_failures, saved_run, saved_trace, saved_traceback  # noqa: PLC0415
-        from orbit_lite._actors.runs.rows import StepRow  # noqa: PLC0415
-        from orbit_lite._actors.runs.spaces import steps_range  # noqa: PLC0415
-
         run, limit = await self._find(actor, id), min(limit or _PAGE, _PAGE)
         start, end = steps_range(run)
         if before and (end is None or before < end):
@@ -233,8 +228,6 @@ class Runs(lite.RunsBase):
     async def queues(self) -> Sequence[dict[str, Any]]:
         """Return the fields of each `RunQueue`. Raises OrbitError."""
         try:
-            from orbit_lite._actors.queues.listing import list_queues  # noqa: PLC0415  (only on request)
-
             self._queues = await list_queues(self._records, self._system.registry._workflows.queues)
         finally:
             self._is_listing = False
@@ -331,8 +324,6 @@ def _run(actor: AddressableReference, run: RunRow) -> lite.Run:
 
 
 def _step(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> lite.RunStep:
-    from orbit_lite._actors.runs.rows import child_id  # noqa: PLC0415  (only on request)
-
     times = step.began, step.at, step.due
     shown = lite.RunStep(
         step.name, step.count, step.kind, step.status, step.attempts, *times, redact(step.problem), step.result

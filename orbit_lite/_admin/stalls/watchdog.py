@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import PurePath
 from types import CodeType
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import orbit_lite
 from orbit_lite._actors.stalls.culprit import Culprit, culprit_of
@@ -34,10 +34,7 @@ from orbit_lite.actors import ActorSystem
 from orbit_lite.background import share_gil, start_thread
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import AddressableReference
-from orbit_lite.rpc import ConnectionPool
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc import PooledChannel
+from orbit_lite.rpc import ConnectionPool, PooledChannel
 
 #: Seconds between two beats of the loop, and between two looks of the thread.
 _TICK: Final = 0.2

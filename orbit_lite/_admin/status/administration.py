@@ -12,12 +12,21 @@ import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 import orbit_lite
 from orbit_lite._actors.state import show_state
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.node import Node
+from orbit_lite._admin.status.client import AdminClient
+from orbit_lite._admin.status.reports import (
+    ActorListing,
+    ActorReport,
+    Announcement,
+    NodeReport,
+    NodeView,
+    TransactionListing,
+)
 from orbit_lite._admin.status.service import DrainOutcome
 from orbit_lite._store.prepared import committed_state
 from orbit_lite.actors import ActorView
@@ -26,17 +35,6 @@ from orbit_lite.model import AddressableReference, NodeInfo, NodeStatus, Resolut
 from orbit_lite.rpc import current_call
 from orbit_lite.services.callers import check_name
 from orbit_lite.telemetry.logs import redact
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.client import AdminClient
-    from orbit_lite._admin.status.reports import (
-        ActorListing,
-        ActorReport,
-        Announcement,
-        NodeReport,
-        NodeView,
-        TransactionListing,
-    )
 
 __all__ = ["Administration"]
 
@@ -57,8 +55,6 @@ class Administration:
         self._records = records
 
     async def status(self) -> NodeReport:
-        from orbit_lite._admin.status.reports import NodeReport  # noqa: PLC0415  (only on request)
-
         node = self._node
         await self._node._ask_shards("report")
         return NodeReport(
@@ -78,8 +74,6 @@ class Administration:
         return self._node.directory.members()
 
     async def actors(self, addressable_type: str | None, limit: int | None) -> ActorListing:
-        from orbit_lite._admin.status.reports import ActorListing  # noqa: PLC0415  (only on request)
-
         system = self._node.actors
         views = system.snapshot(addressable_type, _limited(limit))
         views += chain.from_iterable(
@@ -96,8 +90,6 @@ class Administration:
         )
 
     async def actor(self, reference: AddressableReference) -> ActorReport:
-        from orbit_lite._admin.status.reports import ActorReport  # noqa: PLC0415  (only on request)
-
         home, silent = str(self._node.info.id), tuple[str, ...]()
         if (view := await self.view(reference)) is None:
             views, silent = await self._ask_others(lambda node: node.view(reference, timeout=_PATIENCE))
@@ -142,8 +134,6 @@ class Administration:
     async def transactions(
         self, id: str, limit: int | None, *, in_doubt: bool, resolved: bool, here: bool
     ) -> TransactionListing:
-        from orbit_lite._admin.status.reports import TransactionListing  # noqa: PLC0415  (only on request)
-
         if resolved:
             return TransactionListing(await self._resolved(_limited(limit)))
         views, silent = {view.id: view for view in self._outside() if not here}, tuple[str, ...]()
@@ -217,8 +207,6 @@ class Administration:
         self, question: Callable[[AdminClient], Awaitable[_Answer]]
     ) -> tuple[list[tuple[str, _Answer]], tuple[str, ...]]:
         """Ask all other nodes. Return each node with its answer, and those that did not answer."""
-        from orbit_lite._admin.status.client import AdminClient  # noqa: PLC0415  (only on request)
-
         answers, silent = list[tuple[str, _Answer]](), list[str]()
 
         async def ask(node: NodeInfo) -> None:

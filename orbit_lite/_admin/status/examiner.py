@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import logging
+import statistics
 import sys
 import tempfile
 import time
@@ -15,6 +16,7 @@ from pathlib import Path
 
 import orbit_lite
 from orbit_lite._admin.node import Node
+from orbit_lite._admin.status.client import AdminClient
 from orbit_lite._admin.status.diagnosis import Contact, DiagnosisClient, Examination, unmatched
 from orbit_lite._admin.status.disks import Disk, measure_disks
 from orbit_lite._admin.status.stalls import Stalls
@@ -141,8 +143,6 @@ class Examiner:
 
     async def _call(self, view: NodeView) -> Contact:
         """Call a member at the address that the cluster knows."""
-        from orbit_lite._admin.status.client import AdminClient  # noqa: PLC0415  (only on request)
-
         name, address = str(view.node.id), view.node.url
         if not address:
             return Contact(node_id=name, address="", error="the cluster knows no address of it")
@@ -190,8 +190,6 @@ def _try_disk(folder: Path) -> tuple[float | None, Disk | None]:
                 file.write(_WRITE)
                 sync_whole(file.fileno())
                 times.append(time.perf_counter() - began)
-        import statistics  # noqa: PLC0415  (most nodes never need it)
-
         return statistics.median(times), tightest
     except OSError:  # usually because the disk is full
         return None, tightest

@@ -7,18 +7,15 @@ import json
 import math
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TYPE_CHECKING
 
 from orbit_lite._admin.status.activity import ActivityClient, NodeActivity
 from orbit_lite._admin.status.chronicle import Event, short_name
+from orbit_lite._admin.status.overview import ClusterState, WatchedMember, overview
 from orbit_lite.background import create_task
 from orbit_lite.errors import ClusterError, NetworkError, OrbitError, TimeoutError
 from orbit_lite.model import Directory, NodeId
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.telemetry.activity import KEPT_SECONDS
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.overview import ClusterState, WatchedMember
 
 __all__ = ["ClusterWatch"]
 
@@ -103,8 +100,6 @@ class ClusterWatch:
 
     async def _look_once(self) -> int:
         """Poll all members. Return the seconds until the next poll."""
-        from orbit_lite._admin.status.overview import WatchedMember, overview  # noqa: PLC0415  (only for viewers)
-
         views = self._directory.members()
         self._members = {view.node.id: self._members.get(view.node.id) or WatchedMember(view) for view in views}
         for view in views:

@@ -7,8 +7,24 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
+from orbit_lite._admin.status.reports import (
+    ActorListing,
+    ActorListingConverter,
+    ActorReport,
+    ActorReportConverter,
+    Announcement,
+    AnnounceRequestConverter,
+    AnnounceResponseConverter,
+    NodeReport,
+    NodeReportConverter,
+    NodeView,
+    NodeViewConverter,
+    TransactionListing,
+    TransactionListingConverter,
+    TransactionViewConverter,
+)
 from orbit_lite.actors import ActorView
 from orbit_lite.codec import encode
 from orbit_lite.converters import AddressableReferenceConverter
@@ -17,16 +33,6 @@ from orbit_lite.converters.presence import fields, optional, required, text
 from orbit_lite.model import AddressableReference, TransactionView
 from orbit_lite.services.callers import refuse_remote
 from orbit_proto.orbit import lite
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.reports import (
-        ActorListing,
-        ActorReport,
-        Announcement,
-        NodeReport,
-        NodeView,
-        TransactionListing,
-    )
 
 __all__ = ["DrainOutcome", "NodeAdminService", "NodeAdministration"]
 
@@ -125,14 +131,10 @@ class NodeAdminService(lite.NodeAdminBase):
 
     async def get_status(self, get_status_request: lite.GetStatusRequest) -> lite.GetStatusResponse:
         """Return the node's identity and status."""
-        from orbit_lite._admin.status.reports import NodeReportConverter  # noqa: PLC0415  (only on request)
-
         return NodeReportConverter.to_proto(await self._administration.status())
 
     async def list_nodes(self, list_nodes_request: lite.ListNodesRequest) -> lite.ListNodesResponse:
         """Return the cluster as this node sees it. Encode the same views only once."""
-        from orbit_lite._admin.status.reports import NodeViewConverter  # noqa: PLC0415  (only on request)
-
         views = await self._administration.nodes()
         if views is not self._views:
             answer = lite.ListNodesResponse([NodeViewConverter.to_proto(view) for view in views])
@@ -142,8 +144,6 @@ class NodeAdminService(lite.NodeAdminBase):
 
     async def list_actors(self, list_actors_request: lite.ListActorsRequest) -> lite.ListActorsResponse:
         """Return the active actors of one type or of all."""
-        from orbit_lite._admin.status.reports import ActorListing, ActorListingConverter  # noqa: PLC0415
-
         request = list_actors_request
         if (reference := optional(fields(request), "reference", AddressableReferenceConverter.from_proto)) is not None:
             view = await self._administration.view(reference)
@@ -154,8 +154,6 @@ class NodeAdminService(lite.NodeAdminBase):
 
     async def get_actor(self, get_actor_request: lite.GetActorRequest) -> lite.GetActorResponse:
         """Return what the cluster knows of an actor."""
-        from orbit_lite._admin.status.reports import ActorReportConverter  # noqa: PLC0415  (only on request)
-
         self._check_caller("see the state of actors")
         return ActorReportConverter.to_proto(await self._administration.actor(_reference(get_actor_request)))
 
@@ -180,8 +178,6 @@ class NodeAdminService(lite.NodeAdminBase):
         self, list_transactions_request: lite.ListTransactionsRequest
     ) -> lite.ListTransactionsResponse:
         """Return transactions that have not ended, or those that the request names."""
-        from orbit_lite._admin.status.reports import TransactionListingConverter  # noqa: PLC0415  (only on request)
-
         request = list_transactions_request
         listing = await self._administration.transactions(
             request.id,
@@ -196,8 +192,6 @@ class NodeAdminService(lite.NodeAdminBase):
         self, resolve_transaction_request: lite.ResolveTransactionRequest
     ) -> lite.TransactionView:
         """Decide how a transaction ends."""
-        from orbit_lite._admin.status.reports import TransactionViewConverter  # noqa: PLC0415  (only on request)
-
         self._check_caller("resolve transactions")
         state = fields(resolve_transaction_request)
         view = await self._administration.resolve(
@@ -217,15 +211,11 @@ class NodeAdminService(lite.NodeAdminBase):
 
     async def announce(self, announce_request: lite.AnnounceRequest) -> lite.AnnounceResponse:
         """Introduce two nodes to each other. Another cluster's node is refused with FAILED_PRECONDITION."""
-        from orbit_lite._admin.status.reports import AnnounceRequestConverter, AnnounceResponseConverter  # noqa: PLC0415
-
         ours = await self._administration.announce(AnnounceRequestConverter.from_proto(announce_request))
         return AnnounceResponseConverter.to_proto(ours)
 
     async def get_identity(self, get_identity_request: lite.GetIdentityRequest) -> lite.AnnounceResponse:
         """Return this node's identity."""
-        from orbit_lite._admin.status.reports import AnnounceResponseConverter  # noqa: PLC0415  (only on request)
-
         return AnnounceResponseConverter.to_proto(self._administration.identity())
 
 

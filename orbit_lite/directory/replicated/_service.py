@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from orbit_lite.converters.records import actor_from_text, actor_to_text
 from orbit_lite.directory._stuck import MOST_HELD
@@ -13,11 +13,8 @@ from orbit_lite.directory.replicated._leases import Answer, Renew, Testify
 from orbit_lite.errors import ClusterError, NodeNotFound, OrbitError, ParseError, Status, TimeoutError, quote
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import RaftConsensus
-from orbit_lite.rpc import CallContext, ConnectionPool, ServerCall
+from orbit_lite.rpc import CallContext, Channel, ConnectionPool, ServerCall
 from orbit_proto.orbit import lite
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc import Channel
 
 _SERVICE: Final = "/orbit.lite.Leases/"
 STUCK_PATH: Final = _SERVICE + "ReportStuck"

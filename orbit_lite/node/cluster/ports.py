@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from orbit_lite import _lazy
 from orbit_lite._actors.calls.outages import Database
 from orbit_lite._admin.status.diagnosis import Contact
 from orbit_lite._admin.status.readiness import Facts
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
 from orbit_lite.model import Directory, NodeId
 from orbit_lite.node.parts import Part
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.reports import Announcement
 
 __all__ = ["Membership", "Storage"]
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from orbit_lite._admin.status.readiness import Facts
+from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._system.shell import shell_word
 from orbit_lite.directory import DirectoryMachine, NodeChange, Placement, ReplicatedDirectory
 from orbit_lite.directory.replicated._home_watch import HomeWatch
@@ -21,9 +21,6 @@ from orbit_lite.node.cluster.ports import Membership
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import failover_of
 from orbit_lite.services.callers import check_name, check_node
-
-if TYPE_CHECKING:
-    from orbit_lite._admin.status.reports import Announcement
 
 __all__ = ["DIRECTORY_TAG", "GRACE", "ReplicatedMembership", "directories_of"]
 

@@ -26,7 +26,7 @@ from orbit_lite.http2.http2_config import Http2Config
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint
-from orbit_lite.rpc.link._budget import budget_of
+from orbit_lite.rpc.link._budget import Load
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded
 from orbit_lite.rpc.link.keepalive import PERMITTED_INTERVAL
@@ -208,6 +208,11 @@ class Dialer:
         """Wait until closed connections are gone."""
         for connection in list(self.connections):
             await connection.wait_closed()
+
+
+def budget_of(config: TransportConfig) -> Load:
+    """Return a new budget for the replies that a channel or a pool has not read."""
+    return Load(config.max_waiting, "the client's max_waiting")
 
 
 def _leave_to_parent() -> None:

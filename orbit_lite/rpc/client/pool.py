@@ -11,22 +11,25 @@ import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar, cast
 from weakref import WeakSet
 
-from orbit_lite import _compat, _lazy
+from orbit_lite import _compat
 from orbit_lite._compat import old_calls
 from orbit_lite.background import create_task
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError
+from orbit_lite.rpc.client.channel import Channel
 from orbit_lite.rpc.client.credentials import Credentials
+from orbit_lite.rpc.client.dial import budget_of
+from orbit_lite.rpc.client.pool_endpoint import EndpointStats, PoolEndpoint
+from orbit_lite.rpc.client.pooled_channel import PoolAttempts, PooledChannel
 from orbit_lite.rpc.client.retry import RetryPolicy
 from orbit_lite.rpc.context import Peer, call_deadline, deadline_scope
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.interceptors import Interceptor
-from orbit_lite.rpc.link._budget import budget_of
 from orbit_lite.rpc.rpc_config import BreakerConfig, PoolConfig, RetryConfig, TransportConfig
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
@@ -35,9 +38,6 @@ from orbit_lite.telemetry.metrics import Sample
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.group import EndpointGroup
-    from orbit_lite.rpc.client.channel import Channel
-    from orbit_lite.rpc.client.pool_endpoint import EndpointStats, PoolEndpoint, PoolStats
-    from orbit_lite.rpc.client.pooled_channel import PooledChannel
 
 __all__ = ["ConnectionPool", "EndpointStats", "PoolStats", "PooledChannel"]
 
@@ -47,6 +47,17 @@ T = TypeVar("T")
 
 #: Seconds between checks of the endpoints that no resolver names any more.
 LINGER = 1.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PoolStats:
+    """Statistics of all endpoints: open connections, total requests and errors, mean of the endpoints' latencies."""
+
+    total_connections: int = 0
+    total_requests: int = 0
+    total_errors: int = 0
+    average_latency_ms: float = 0.0
+    endpoints: tuple[EndpointStats, ...] = ()
 
 
 class ConnectionPool:
@@ -108,8 +119,6 @@ class ConnectionPool:
         Args:
             retry: whether to retry calls that did not run or are idempotent. Pass False if you retry them yourself.
         """
-        from orbit_lite.rpc.client.pooled_channel import PooledChannel  # noqa: PLC0415  (see `hold`)
-
         return PooledChannel(self._endpoint(endpoint), retry=retry)
 
     def reserve(self, endpoint: str, config: TransportConfig | None = None, *, is_traced: bool = False) -> Channel:
@@ -125,8 +134,6 @@ class ConnectionPool:
         if self.is_closed:
             raise ConnectError("the pool is closed", peer=endpoint, retryable=False)
         shown = self.credentials
-        from orbit_lite.rpc.client.channel import Channel  # noqa: PLC0415  (a lone node calls nobody)
-
         channel = Channel.from_url(
             endpoint,
             config=config or self.config,
@@ -186,8 +193,6 @@ class ConnectionPool:
             timeout: seconds for all attempts together. None means `request_timeout`. The current deadline also applies.
             idempotent: `attempt` may run twice. Then `attempt_timeout` limits each attempt.
         """
-        from orbit_lite.rpc.client.pooled_channel import PoolAttempts  # noqa: PLC0415  (see `hold`)
-
         timeout = limit_of(timeout)
         known = self._endpoint(endpoint)
         deadline = call_deadline(self.config.request_timeout if timeout is None else timeout, None)
@@ -215,8 +220,6 @@ class ConnectionPool:
         if known is None:
             if self.is_closed:
                 raise ConnectError("the pool is closed", peer=endpoint.url, retryable=False)
-            from orbit_lite.rpc.client.pool_endpoint import PoolEndpoint  # noqa: PLC0415  (a lone node calls nobody)
-
             known = self._endpoints[endpoint.url] = PoolEndpoint(
                 endpoint,
                 self.config,
@@ -290,8 +293,6 @@ class ConnectionPool:
     @property
     def stats(self) -> PoolStats:
         """Current statistics of the pool and its endpoints."""
-        from orbit_lite.rpc.client.pool_endpoint import PoolStats  # noqa: PLC0415  (see `hold`)
-
         endpoints = tuple(known.stats for known in self._endpoints.values())
         latencies = [known.latency * 1000 for known in self._endpoints.values() if known.latency is not None]
         return PoolStats(
@@ -373,12 +374,3 @@ class ConnectionPool:
         )
 
     metadata = _compat.Moved("credentials.metadata")
-
-
-_lazy.offer(
-    __name__,
-    {
-        "orbit_lite.rpc.client.pool_endpoint": "EndpointStats PoolStats",
-        "orbit_lite.rpc.client.pooled_channel": "PooledChannel",
-    },
-)

@@ -77,17 +77,6 @@ class EndpointStats:
     """The open connections, oldest first. `==` ignores them."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class PoolStats:
-    """Statistics of all endpoints: open connections, total requests and errors, mean of the endpoints' latencies."""
-
-    total_connections: int = 0
-    total_requests: int = 0
-    total_errors: int = 0
-    average_latency_ms: float = 0.0
-    endpoints: tuple[EndpointStats, ...] = ()
-
-
 def _stats_of(slot: Slot, now: float) -> ConnectionStats:
     last_used = now if slot.calls else slot.last_used
     return ConnectionStats(

@@ -19,7 +19,6 @@ from contextvars import Context
 from typing import Any, NamedTuple, Protocol
 
 from orbit_lite.rpc.link.waiting import PACE, Watchers
-from orbit_lite.rpc.rpc_config import TransportConfig
 
 #: Bytes of the task and the objects of a served call that waits.
 CALL_BYTES = 8 * 1024
@@ -298,8 +297,3 @@ class Backlog(Watchers):
         """Note that the peer has read `size` bytes: this gives it a second for each PACE of them."""
         self.moved += size
         self.taken_at = min(now, self.taken_at + size / PACE)
-
-
-def budget_of(config: TransportConfig) -> Load:
-    """Return a new budget for the replies that a channel or a pool has not read."""
-    return Load(config.max_waiting, "the client's max_waiting")

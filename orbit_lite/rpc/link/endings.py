@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 from grpclib.exceptions import StreamTerminatedError
 
 from orbit_lite import errors
 from orbit_lite.errors import Executed, OrbitError, Status, quote
 from orbit_lite.http2.errors import ErrorCode
+from orbit_lite.http2.events import GoAwayReceived
 from orbit_lite.rpc.wire.errors import Cancelled, DeadlineExceeded, Internal, rpc_error
 from orbit_lite.rpc.wire.status import status_of_reset
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.events import GoAwayReceived
 
 __all__ = [
     "ConnectionEnded",

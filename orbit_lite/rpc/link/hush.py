@@ -11,12 +11,9 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from contextvars import Context
-from typing import TYPE_CHECKING
 
+from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.frames import HEAD, PING, SETTINGS, UINT32, WINDOW_UPDATE
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.connection import Connection as Http2
 
 __all__ = ["Hush"]
 

@@ -12,13 +12,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sized
-from typing import TYPE_CHECKING
 
+from orbit_lite.http2.connection import Connection as Http2
 from orbit_lite.http2.streams import Stream as Http2Stream
 from orbit_lite.rpc.link.hush import Hush
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.connection import Connection as Http2
 
 __all__ = ["CALL", "FIRST_BATCH", "MESSAGE", "Outbox"]
 

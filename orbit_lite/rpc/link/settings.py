@@ -4,12 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
+from orbit_lite.http2.fields import HeaderMemory
 from orbit_lite.http2.http2_config import Http2Config
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.fields import HeaderMemory
 
 __all__ = ["ConnectionSettings", "client_memory"]
 
@@ -32,6 +29,4 @@ class ConnectionSettings:
 @lru_cache(8)
 def client_memory(limit: int, most: int) -> HeaderMemory:
     """Return the header memory of all clients. Threads may share it, since each change is one dictionary step."""
-    from orbit_lite.http2.fields import HeaderMemory  # noqa: PLC0415  (connections load it)
-
     return HeaderMemory(limit, most)

@@ -12,16 +12,13 @@ import asyncio
 import logging
 from contextvars import Context
 from math import inf
-from typing import TYPE_CHECKING
 
 from orbit_lite.errors import LoadShed
+from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.server.shedding import Shedder
 from orbit_lite.rpc.wire.errors import StatusReply
 from orbit_lite.rpc.wire.overload import is_critical, shed_reply
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.fields import HeaderBlock
 
 __all__ = ["QueueWatch"]
 

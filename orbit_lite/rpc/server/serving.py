@@ -20,7 +20,7 @@ import re
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import partial
 from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, cast
@@ -31,10 +31,13 @@ from orbit_lite.background import create_task
 from orbit_lite.config import Duration, seconds_of
 from orbit_lite.errors import ConfigurationError, DrainingError, Status
 from orbit_lite.http2.errors import ErrorCode
+from orbit_lite.http2.events import RequestsReceived, Run
+from orbit_lite.http2.fields import HeaderBlock, HeaderMemory
 from orbit_lite.http2.streams import closed
 from orbit_lite.rpc.context import Peer, enter_call
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link._budget import Load
+from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.keepalive import KeepAlive
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.link.stream import ConnectionEnded, Stream, StreamReset
@@ -65,10 +68,7 @@ if TYPE_CHECKING:
     from grpclib.config import Configuration
     from grpclib.encoding.base import CodecBase, StatusDetailsCodecBase
 
-    from orbit_lite.http2.events import RequestsReceived, Run
-    from orbit_lite.http2.fields import HeaderBlock
     from orbit_lite.rpc._extensions import Extensions
-    from orbit_lite.rpc.link.connection import Connection
     from orbit_lite.rpc.server._extended import ExtendedCall
 
 __all__ = ["DrainResult", "Server"]
@@ -279,26 +279,17 @@ class Server:
         if (interval := config.keep_alive_interval) is not None:
             loop = asyncio.get_running_loop()
             keep_alive = KeepAlive(loop, interval=interval, timeout=config.keep_alive_timeout)
-        shortcut = self._take_shortcut if self._has_shortcuts else None
-
-        @cache
-        def load() -> Callable[[], Connection]:
-            from orbit_lite.http2.fields import HeaderMemory  # noqa: PLC0415  (a lone node may never be called)
-            from orbit_lite.rpc.link.connection import Connection  # noqa: PLC0415
-
-            return partial(
-                Connection,
-                settings,
-                accept=self._accept,
-                shortcut=shortcut,
-                on_start=self._started,
-                on_end=self._connections.discard,
-                keep_alive=keep_alive,
-                memory=HeaderMemory(http2.max_header_list_size, http2.max_header_fields),
-                load=self._load,
-            )
-
-        return lambda: load()()  # noqa: PLW0108  (not before the first connection)
+        return partial(
+            Connection,
+            settings,
+            accept=self._accept,
+            shortcut=self._take_shortcut if self._has_shortcuts else None,
+            on_start=self._started,
+            on_end=self._connections.discard,
+            keep_alive=keep_alive,
+            memory=HeaderMemory(http2.max_header_list_size, http2.max_header_fields),
+            load=self._load,
+        )
 
     def _disown(self) -> None:
         self._listeners.disown()
@@ -345,14 +336,14 @@ class Server:
 
         The rest of a burst would only make replies that are dropped, while other clients wait.
         """
-        head: RequestHead = cast("HeaderBlock", stream.head).memo
+        head: RequestHead = cast(HeaderBlock, stream.head).memo
         if not self._crowded:
             log.warning("ending calls, first %s of %s: streams hold more than max_waiting", head.path, stream.peer)
             stream.loop.call_later(_CROWDED_TIME, self._crowded.clear)
         self._crowded.add((stream.connection, head.path))
 
     def _is_crowded(self, stream: Stream) -> bool:
-        head: RequestHead = cast("HeaderBlock", stream.head).memo
+        head: RequestHead = cast(HeaderBlock, stream.head).memo
         return self._load.size > self._load.tight and (stream.connection, head.path) in self._crowded
 
     # ---------------------------------------------------------------- calls

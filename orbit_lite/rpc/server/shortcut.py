@@ -16,20 +16,18 @@ from collections.abc import Callable
 from contextvars import Context, copy_context
 from math import inf
 from time import monotonic
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from orbit_lite._runtime.eager import start_now
+from orbit_lite.http2.events import Run
 from orbit_lite.http2.streams import CLOSED
 from orbit_lite.rpc.context import enter_call
+from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.server.call import ServedMethod, ServerCall
 from orbit_lite.rpc.wire.framing import PREFIX, SHORT, SHORT_PREFIXES
 from orbit_lite.rpc.wire.headers import OK, OK_TRAILERS, RESPONSE_HEAD, RequestHead
 from orbit_lite.telemetry.metrics import BATCH, MethodStats
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.events import Run
-    from orbit_lite.rpc.link.connection import Connection
 
 __all__ = ["Shortcut"]
 

@@ -10,11 +10,12 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TYPE_CHECKING
 
 from orbit_lite.errors import OrbitError, ParseError, SerializationError, Status, quote
+from orbit_lite.http2.fields import HeaderBlock
 from orbit_lite.http2.settings import NO_LIMIT
 from orbit_lite.rpc.wire.compression import ACCEPTED, GZIP, IDENTITY, accepts
+from orbit_lite.rpc.wire.details import decode_details, encode_details
 from orbit_lite.rpc.wire.errors import StatusReply, rpc_error
 from orbit_lite.rpc.wire.metadata import (
     NOTHING,
@@ -29,9 +30,6 @@ from orbit_lite.rpc.wire.metadata import (
 from orbit_lite.rpc.wire.status import status_of_http
 from orbit_lite.rpc.wire.timeouts import decode_timeout, encode_timeout, round_timeout
 from orbit_lite.rpc.wire.traces import traceparent_of
-
-if TYPE_CHECKING:
-    from orbit_lite.http2.fields import HeaderBlock
 
 __all__ = [
     "OK",
@@ -213,8 +211,6 @@ def _details_and_metadata(reply: StatusReply, message: str, on_loss: Callable[[O
     headers = []
     if reply.details:
         try:
-            from orbit_lite.rpc.wire.details import encode_details  # noqa: PLC0415
-
             headers.append(details_header(encode_details(reply.status, decode_message(message), reply.details)))
         except OrbitError as error:
             on_loss(error)
@@ -398,8 +394,6 @@ def _read_outcome(block: HeaderBlock) -> Outcome:
     details = Metadata.decode([("details-bin", fields[DETAILS])]).get("details-bin") if DETAILS in fields else None
     if not isinstance(details, bytes):
         return Outcome(Status(int(text)), message, (), metadata)
-    from orbit_lite.rpc.wire.details import decode_details  # noqa: PLC0415
-
     return Outcome(Status(int(text)), message, decode_details(details), metadata, details)
 
 

@@ -12,7 +12,6 @@ from copy import copy
 from dataclasses import replace
 from functools import cached_property
 from time import monotonic
-from typing import TYPE_CHECKING
 
 from orbit_lite._actors.calls.routing import refuse_key, refuse_repeat
 from orbit_lite._values.arguments import parse_arguments, render_arguments
@@ -20,13 +19,9 @@ from orbit_lite.converters.actors import read_call, write_result
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import Attempt, InvocationReason, InvocationRequest, NodeId
 from orbit_lite.model.records import delivery_of
-from orbit_lite.rpc import Cardinality, Metadata, Unimplemented
+from orbit_lite.rpc import Cardinality, Channel, Metadata, PooledChannel, Unimplemented
 from orbit_lite.rpc.wire.metadata import NOTHING, as_metadata
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc import Channel
-    from orbit_lite.rpc.client.pooled_channel import PooledChannel
-    from orbit_lite.services.actors.stream import InvocationStream
+from orbit_lite.services.actors.stream import InvocationStream
 
 __all__ = ["INVOKE", "STREAM", "ActorPeer"]
 
@@ -60,15 +55,11 @@ class ActorPeer:
 
     @cached_property
     def _stream(self) -> InvocationStream:
-        from orbit_lite.services.actors.stream import InvocationStream  # noqa: PLC0415  # only Orbit-RS needs it
-
         channel, name, source, target = self._for_stream
         return InvocationStream(channel, peer=name, source=source, target=target)
 
     def limit(self, request: int | None, reply: int | None) -> None:
         """Lower the most bytes of messages, except on Orbit-RS's stream, where one call would break all others."""
-        from orbit_lite.rpc.client.pooled_channel import PooledChannel  # noqa: PLC0415  (a lone node has no peer)
-
         if isinstance(self._channel, PooledChannel) and (request, reply) != (None, None):
             self._channel = copy(self._channel)
             self._channel.target = self._channel.target.limited(request, reply)

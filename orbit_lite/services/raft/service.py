@@ -8,7 +8,13 @@ from collections.abc import AsyncGenerator, Container, Sequence
 from contextlib import aclosing, closing
 from typing import Any
 
-from orbit_lite import _lazy, converters
+from orbit_lite import _lazy
+from orbit_lite.converters import (
+    AppendEntriesRequestConverter,
+    AppendEntriesResponseConverter,
+    VoteRequestConverter,
+    VoteResponseConverter,
+)
 from orbit_lite.converters import raft_lite as convert
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
 from orbit_lite.model import LiteCommand, NodeId, RaftCommand
@@ -138,14 +144,14 @@ class _ConsensusService(consensus.RaftConsensusBase):
         self._gate.guard(call.context)
 
     async def request_vote(self, vote_request_proto: consensus.VoteRequestProto) -> consensus.VoteResponseProto:
-        request = converters.VoteRequestConverter.from_proto(vote_request_proto)
-        return converters.VoteResponseConverter.to_proto(await self._gate.ask(request, request.candidate_id))
+        request = VoteRequestConverter.from_proto(vote_request_proto)
+        return VoteResponseConverter.to_proto(await self._gate.ask(request, request.candidate_id))
 
     async def append_entries(
         self, append_entries_request_proto: consensus.AppendEntriesRequestProto
     ) -> consensus.AppendEntriesResponseProto:
-        request = converters.AppendEntriesRequestConverter.from_proto(append_entries_request_proto)
-        return converters.AppendEntriesResponseConverter.to_proto(await self._gate.ask(request, request.leader_id))
+        request = AppendEntriesRequestConverter.from_proto(append_entries_request_proto)
+        return AppendEntriesResponseConverter.to_proto(await self._gate.ask(request, request.leader_id))
 
 
 class _PeerService(ClosingService, lite.RaftPeerBase):

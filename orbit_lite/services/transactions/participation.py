@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from orbit_lite._actors.transactions.coordinator import State
 from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
@@ -41,16 +41,13 @@ from orbit_lite.model import (
     TransactionContext,
 )
 from orbit_lite.model.participation import HeldOutside, outside_problem
-from orbit_lite.rpc import ConnectionPool, ServerCall, Unimplemented, current_deadline
+from orbit_lite.rpc import Channel, ConnectionPool, PooledChannel, ServerCall, Unimplemented, current_deadline
 from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
 from orbit_lite.services.transactions._tracebacks import add_traceback, take_traceback
 from orbit_proto.orbit import lite
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc import Channel, PooledChannel
 
 __all__ = ["TransactionPeerService", "TransactionPeers", "ask_to_nest"]
 

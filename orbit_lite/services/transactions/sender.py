@@ -13,16 +13,18 @@ import logging
 from collections.abc import Awaitable, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import TracebackType
-from typing import TYPE_CHECKING, Self, TypeVar
+from typing import Self, TypeVar
 
-from orbit_lite import converters
 from orbit_lite.config import Duration, limit_of
+from orbit_lite.converters import NodeIdConverter, TransactionMessageConverter, TransactionTargetConverter
 from orbit_lite.converters.keys import ReferenceTextConverter
 from orbit_lite.errors import Executed, OrbitError, TimeoutError, from_description
 from orbit_lite.model import AddressableReference, NodeId, NodeResolver, TransactionMessage
 from orbit_lite.rpc import (
     ConnectionPool,
     Deadline,
+    PooledChannel,
+    PoolStats,
     RetryConfig,
     TransportConfig,
     Unimplemented,
@@ -38,9 +40,6 @@ from orbit_proto.orbit.transactions import (
     TransactionMessageRequest,
     TransactionServiceStub,
 )
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc import PooledChannel, PoolStats
 
 __all__ = ["BroadcastResult", "Delivery", "GrpcTransactionMessageSender"]
 
@@ -149,11 +148,11 @@ class GrpcTransactionMessageSender:
                 node = await _in_time(self._resolver.resolve_addressable(target), target)
             endpoint = await _in_time(self._resolver.resolve_node(node), node)
             actor_type, actor_key = ReferenceTextConverter.to_text(target)
-            proto = converters.TransactionMessageConverter.to_proto(message)
+            proto = TransactionMessageConverter.to_proto(message)
 
             async def attempt(channel: PooledChannel) -> None:
                 request = TransactionMessageRequest(
-                    converters.NodeIdConverter.to_text(self.node_id), actor_type, actor_key, proto, _remaining_ms()
+                    NodeIdConverter.to_text(self.node_id), actor_type, actor_key, proto, _remaining_ms()
                 )
                 stub = TransactionServiceStub(channel)
                 answer = await _served(
@@ -196,13 +195,13 @@ class GrpcTransactionMessageSender:
         """Send one request for all targets of one node."""
         try:
             endpoint = await _in_time(self._resolver.resolve_node(node), node)
-            proto = converters.TransactionMessageConverter.to_proto(message)
+            proto = TransactionMessageConverter.to_proto(message)
             final_deadline = current_deadline()
 
             async def attempt(channel: PooledChannel) -> list[Delivery]:
                 request = BroadcastMessageRequest(
-                    converters.NodeIdConverter.to_text(self.node_id),
-                    [converters.TransactionTargetConverter.to_proto(target) for target in targets],
+                    NodeIdConverter.to_text(self.node_id),
+                    [TransactionTargetConverter.to_proto(target) for target in targets],
                     proto,
                     _remaining_ms(),
                 )

@@ -21,9 +21,16 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TypeVar
 
-from orbit_lite import converters
+from orbit_lite.converters import (
+    NodeIdConverter,
+    TransactionIdConverter,
+    TransactionMessageConverter,
+    TransactionStateConverter,
+    TransactionTargetConverter,
+)
 from orbit_lite.converters.keys import always_string
 from orbit_lite.converters.presence import each, fields, required
+from orbit_lite.converters.transactions import reference_in
 from orbit_lite.errors import AddressableNotFound, InternalError, OrbitError, TimeoutError
 from orbit_lite.model import (
     Acknowledge,
@@ -122,11 +129,9 @@ class OrbitTransactionService(TransactionServiceBase):
         self, transaction_message_request: TransactionMessageRequest
     ) -> TransactionMessageResponse:
         """Handle one message for one actor."""
-        from orbit_lite.converters.transactions import reference_in  # noqa: PLC0415  (only on request)
-
         request = transaction_message_request
         state = fields(request)
-        sender = converters.NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
+        sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
         target = reference_in(state, "target_actor", self._kinds.assumed)
         message = required(state, "message", self._message)
         self._admit(sender, message)
@@ -143,10 +148,8 @@ class OrbitTransactionService(TransactionServiceBase):
         """Handle one message for many actors. `errors` has one line per failed target: `Type:key: reason`."""
         request = broadcast_message_request
         state = fields(request)
-        sender = converters.NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
-        named = each(
-            state, "targets", lambda proto: converters.TransactionTargetConverter.from_proto(proto, self._kinds.assumed)
-        )
+        sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
+        named = each(state, "targets", lambda proto: TransactionTargetConverter.from_proto(proto, self._kinds.assumed))
         if len(named) > MAX_TARGETS:
             raise InvalidArgument(f"targets: {len(named)} of them, at most {MAX_TARGETS} are taken at once")
         message = required(state, "message", self._message)
@@ -171,25 +174,21 @@ class OrbitTransactionService(TransactionServiceBase):
         self, transaction_status_request: TransactionStatusRequest
     ) -> TransactionStatusResponse:
         """Return what a handler here knows about a transaction; `found` is false when none knows it."""
-        bare = required(
-            fields(transaction_status_request), "transaction_id", converters.TransactionIdConverter.from_proto
-        ).id
+        bare = required(fields(transaction_status_request), "transaction_id", TransactionIdConverter.from_proto).id
         handlers = [*self._handlers.values(), *([] if self._default is None else [self._default])]
         for handler in {id(handler): handler for handler in handlers}.values():  # once each; not all can be hashed
             known = await handler.status(bare)
             if known is not None:
                 reached, participants = known
                 return TransactionStatusResponse(
-                    True,
-                    converters.TransactionStateConverter.to_proto(reached),
-                    [str(member) for member in participants],
+                    True, TransactionStateConverter.to_proto(reached), [str(member) for member in participants]
                 )
         return TransactionStatusResponse(False)
 
     # ------------------------------------------------------------ dispatch
 
     def _message(self, proto: object) -> TransactionMessage:
-        return converters.TransactionMessageConverter.from_proto(proto, self._kinds.assumed)  # type: ignore[arg-type]  # checked there
+        return TransactionMessageConverter.from_proto(proto, self._kinds.assumed)  # type: ignore[arg-type]  # checked there
 
     async def _handle(
         self, target: AddressableReference, message: TransactionMessage, sender: NodeId

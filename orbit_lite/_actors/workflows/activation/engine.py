@@ -5,27 +5,22 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable
-from functools import cached_property
-from typing import TYPE_CHECKING, TypeAlias
 
 from orbit_lite._actors.backlog.admission import Admission
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.queues.batcher import Batcher
+from orbit_lite._actors.runs.listing import RunLister
+from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.workflows.activation.effects import KeptEffects
 from orbit_lite._actors.workflows.activation.suspects import Suspects
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.launchers import Launchers
 from orbit_lite._actors.workflows.telemetry import Telemetry
-from orbit_lite.background import Tasks
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.runs.listing import RunLister
-    from orbit_lite._actors.runs.rows import RunView
 
 #: What a call waits for after its turn: the view that answers it, or None if its caller must ask again.
-LateAnswer: TypeAlias = "asyncio.Future[RunView | None]"
+LateAnswer = asyncio.Future[RunView | None]
 
 
 class Engine:
@@ -37,7 +32,7 @@ class Engine:
         declared: WorkflowCatalog,
         deadlocks: RunDeadlockDetector,
         batcher: Batcher,
-        tasks: Tasks,
+        lister: RunLister,
     ) -> None:
         self.telemetry = Telemetry(None)
         self.launchers = Launchers()
@@ -45,8 +40,6 @@ class Engine:
         self.has_receipts: Callable[[], bool] = lambda: False
         #: Whether all members replay the rows of `STEPS_VERSION`.
         self.is_upgraded: Callable[[], bool] = lambda: True
-        #: Whether all members mark their runs, and know the record that says so.
-        self.has_marks: Callable[[], bool] = lambda: False
         #: Whether all members know delayed runs, which release 0.4.0 does not.
         self.has_delays: Callable[[], bool] = lambda: True
 
@@ -54,7 +47,7 @@ class Engine:
         self.declared = declared
         self.deadlocks = deadlocks
         self.batcher = batcher
-        self._tasks = tasks
+        self.lister = lister
         #: No step begins here any more.
         self.is_draining = False
         #: Nor does a caller wait here for a run.
@@ -72,13 +65,6 @@ class Engine:
         #: The types and methods of which the log has said that runs wait behind them.
         self.contended: set[tuple[str, str]] = set()
         self.late_answers: dict[ActorCall, LateAnswer] = {}
-
-    @cached_property
-    def lister(self) -> RunLister:
-        """Lists the runs of the cluster."""
-        from orbit_lite._actors.runs.listing import RunLister  # noqa: PLC0415  (only where there are runs)
-
-        return RunLister(self._tasks.spawn, self.has_marks)
 
     @property
     def backlog(self) -> int:

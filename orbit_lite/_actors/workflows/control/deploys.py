@@ -14,6 +14,7 @@ from typing import Final
 
 from orbit_lite._actors.queues.batcher import Invoke
 from orbit_lite._actors.runs.marks import is_mark, marked_id
+from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LaterCall, NodeView, Records
@@ -81,8 +82,6 @@ class DeployWatch:
         program = self._programs.get(mark.target.addressable_type)
         if program is None:
             return
-        from orbit_lite._actors.runs.reading import saved_run  # noqa: PLC0415  (only where there are runs)
-
         with suppress(OrbitError):  # the next read tries again
             run = await saved_run(self._records, mark.target, marked_id(mark))
             if run is not None and run.may_fit(program):

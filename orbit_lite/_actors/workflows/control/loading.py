@@ -15,6 +15,7 @@ from orbit_lite._actors.definition import Catalog
 from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.declaring import is_workflow
+from orbit_lite._runtime.program import program_digest
 
 if TYPE_CHECKING:
     from orbit_lite._actors.workflows.control.hosting import Workflows
@@ -62,8 +63,7 @@ class LazyWorkflows:
 
 
 def _import_engine() -> type[Workflows]:
-    # `ActorContext` would load `primitives` in a run's own code, and `Engine` its lister as a run ends.
-    from orbit_lite._actors.runs import listing  # noqa: F401, PLC0415
+    # `ActorContext` would load `primitives` in a run's own code.
     from orbit_lite._actors.workflows import primitives  # noqa: F401, PLC0415
     from orbit_lite._actors.workflows.control.hosting import Workflows  # noqa: PLC0415
 
@@ -81,8 +81,6 @@ def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
             if name in declared.programs:
                 continue
             if any(is_workflow(method.function) for method in hosted.methods.values()):
-                from orbit_lite._runtime.program import program_digest  # noqa: PLC0415
-
                 _import_engine()
                 declared.programs[name] = program_digest(hosted.cls)
 

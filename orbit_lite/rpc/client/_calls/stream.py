@@ -37,6 +37,7 @@ from orbit_lite.rpc.link.stream import Stream
 from orbit_lite.rpc.link.timers import Timer
 from orbit_lite.rpc.method import Method
 from orbit_lite.rpc.wire.compression import IDENTITY
+from orbit_lite.rpc.wire.details import decoded
 from orbit_lite.rpc.wire.errors import Cancelled, Internal, rpc_error
 from orbit_lite.rpc.wire.framing import Framed, MessageReader
 from orbit_lite.rpc.wire.headers import OK, Outcome, encoding_of, read_outcome, read_response
@@ -379,8 +380,6 @@ class ClientStream(Generic[R]):
 
     def details_of(self, outcome: Outcome) -> Any:
         """Return the messages that the server has attached to its status."""
-        from orbit_lite.rpc.wire.details import decoded  # noqa: PLC0415
-
         return decoded(outcome.details, self.method.reply_type)
 
     def report(self, error: BaseException | None = None) -> None:
