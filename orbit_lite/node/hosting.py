@@ -20,7 +20,7 @@ from orbit_lite._admin.status.diagnosis import judge_attempt
 from orbit_lite._system.processes import usable_cores
 from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem
 from orbit_lite.errors import ClusterError, quote
-from orbit_lite.model import Homes, NodeId, NodeView, Records
+from orbit_lite.model import Homes, NodeId, NodeInfo, NodeStatus, NodeView, Records
 from orbit_lite.model._formats import RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
 from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
@@ -87,6 +87,12 @@ def _share_of(config: ActorConfig, shards: int) -> ActorConfig:
     return config.per_shard(shards)
 
 
+def _running(members: Callable[[], Sequence[NodeView]]) -> list[NodeInfo]:
+    """Return the members that are not known to have left. To a node without a lease, none is `reachable`."""
+    present = [view.node for view in members() if view.reachable or not view.last_error]
+    return [node for node in present if node.status is not NodeStatus.STOPPED]
+
+
 class Hosting:
     """The actors of one shard, on any network.
 
@@ -128,14 +134,15 @@ class Hosting:
         self.probation = actors._probation = Probation(node_of(shard), records, ask_verdict, file)
         runs = actors._workflows.engine.telemetry = Telemetry(config.trace_ratio)
 
-        def all_have(tag: str, other_than: str | None = None) -> bool:
-            values = {view.node.capabilities.tags.get(tag) for view in members() if view.reachable}
-            return values.isdisjoint((None, other_than))
+        def all_have(tag: str, other_than: Sequence[str] = ()) -> bool:
+            values = {node.capabilities.tags.get(tag) for node in _running(members)}
+            return values.isdisjoint((None, *other_than))
 
         steps = allowed_version("steps", STEPS_VERSION, config.compatible_with)
         actors._workflows.engine.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
         actors._workflows.engine.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
-        actors._workflows.engine.has_delays = lambda: steps > 3 and all_have(STEPS_TAG, other_than="3")
+        actors._workflows.engine.has_delays = lambda: steps > 3 and all_have(STEPS_TAG, other_than=["3"])
+        actors._workflows.engine.has_runners = lambda: steps > 4 and all_have(STEPS_TAG, other_than=["3", "4"])
         actors._workflows.engine.lister.is_upgraded = actors._workflows.engine.is_upgraded
         #: The parts that run actors, in the order in which they start.
         self.parts = [

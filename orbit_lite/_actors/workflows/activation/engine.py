@@ -42,6 +42,8 @@ class Engine:
         self.is_upgraded: Callable[[], bool] = lambda: True
         #: Whether all members know delayed runs, which release 0.4.0 does not.
         self.has_delays: Callable[[], bool] = lambda: True
+        #: Whether all members ask the process that has begun a step, which release 0.5.0 does not.
+        self.has_runners: Callable[[], bool] = lambda: True
 
         self.system = system
         self.declared = declared
