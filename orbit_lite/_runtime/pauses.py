@@ -16,7 +16,6 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from typing import Final
@@ -37,11 +36,6 @@ def limit_pauses() -> None:
         gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])
     elif sys.implementation.name == "pypy" and CAN_EXEC and _STEP not in os.environ:
         os.execve(sys.executable, own_command(), _SETTINGS | os.environ)  # noqa: S606
-
-
-def collection_hooks() -> list[Callable[..., object]]:
-    """Return the list of functions that a thread calls before and after it collects garbage. PyPy calls none."""
-    return getattr(gc, "callbacks", [])
 
 
 def compile_early() -> None:

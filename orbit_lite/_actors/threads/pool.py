@@ -59,6 +59,8 @@ class Threads:
         self.pace = Pace(self._dispatch_all)
         self._started: dict[Job, None] = {}
         self._working: set[Job] = set()
+        #: Whether `busy_loops` and `share_gil` know that a job works.
+        self._is_busy = False
         self._inbox: SimpleQueue[Job | None] = SimpleQueue()
         self._idle = 0
         self._is_closed = False
@@ -134,7 +136,7 @@ class Threads:
         self._working.discard(job)
         places.holders.discard(job)
         if job in self._started and not job.tasks:
-            self._working.add(job)
+            self._note_busy(job)
             has_timed_out = job.is_late and job.step is not None and job.step.limit.expired()
             if not job.released.done() and not has_timed_out:
                 places.holders.add(job)
@@ -152,11 +154,20 @@ class Threads:
                 self._start(job)
             else:
                 job.abandon()
-        if self._working:
-            busy_loops[self] = next(iter(self._working)).loop
-        else:
-            busy_loops.pop(self, None)
-        share_gil(self, is_needed=bool(self._working))
+        if self._is_busy and not self._working:
+            self._note_idle()
+
+    def _note_busy(self, job: Job) -> None:
+        self._working.add(job)
+        if not self._is_busy:
+            self._is_busy = True
+            busy_loops[self] = job.loop
+            share_gil(self, is_needed=True)
+
+    def _note_idle(self) -> None:
+        self._is_busy = False
+        busy_loops.pop(self, None)
+        share_gil(self, is_needed=False)
 
     def _start(self, job: Job) -> None:
         if self._idle:
@@ -169,11 +180,10 @@ class Threads:
                 job.finish()
                 return
         self._started[job] = None
-        self._working.add(job)
+        self._note_busy(job)  # before the thread can begin
         self._lanes[job.lane].holders.add(job)
         self._lanes[job.lane].started[job] = None
         self.pace.note(job, is_working=True)
-        share_gil(self, is_needed=True)  # before the thread can begin
         self._inbox.put(job)
 
     def _add_thread(self) -> None:
@@ -184,7 +194,7 @@ class Threads:
             self._serve()
 
     def _serve(self) -> None:
-        with self.pace.checkpoints.in_this_thread(), suppress(RuntimeError):  # the loop is closed
+        with suppress(RuntimeError):  # the loop is closed
             while (job := self._inbox.get()) is not None:
                 job.run()
                 job.loop.call_soon_threadsafe(self._ended, job, context=Context())
@@ -220,8 +230,7 @@ class Threads:
         if self.workers is not None:
             self.workers.close()
         self._shrink()
-        busy_loops.pop(self, None)
-        share_gil(self, is_needed=False)
+        self._note_idle()
         for job in self._started:
             _log.error("the thread of %s does not end", job.call)
 

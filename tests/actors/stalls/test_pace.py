@@ -1,8 +1,6 @@
 """Steps that keep the GIL get few threads. test_waiting_for_threads.py shows that steps which wait get all."""
 
 import asyncio
-import gc
-import json
 import sys
 import threading
 import time
@@ -13,8 +11,7 @@ from orbit_lite import OrbitNode, actor, background, workflow
 
 running = set()
 CROWD = 8
-downloaded = threading.Barrier(CROWD)
-parsed = []
+crowd = threading.Barrier(CROWD)
 
 
 def compute(number: int, size: int) -> int:
@@ -28,14 +25,18 @@ def compute(number: int, size: int) -> int:
     return most
 
 
-def download_and_parse() -> bool:
-    document = "[" + '{"tags": [1, 2.5]},' * 40_000 + "0]"
-    downloaded.wait(60)
-    time.sleep(1)
-    for _ in range(12):
-        json.loads(document)
-        parsed.append(True)
-    return sys.getprofile() is None
+def fetch(size: int) -> None:
+    """Compute if there is a size, and else wait for a crowd."""
+    if size:
+        sum(range(size))
+    else:
+        crowd.wait(60)
+
+
+def size_for(seconds):
+    began = time.thread_time()
+    sum(range(5_000_000))
+    return int(5_000_000 * seconds / (time.thread_time() - began))
 
 
 @actor("Import")
@@ -45,8 +46,8 @@ class Import:
         return await asyncio.gather(*(self.context.step("parse", compute, number, size) for number in range(8)))
 
     @workflow
-    async def fetch(self) -> list[bool]:
-        return await asyncio.gather(*(self.context.step("fetch", download_and_parse) for _ in range(CROWD)))
+    async def fetch(self, sizes: list[int]) -> None:
+        await asyncio.gather(*(self.context.step("fetch", fetch, size) for size in sizes))
 
 
 @pytest.mark.slow
@@ -54,9 +55,7 @@ class Import:
 @pytest.mark.skipif(sys.implementation.name != "cpython", reason="only in CPython does `sum` keep the GIL")
 async def test_steps_that_delay_the_loop_run_in_turn_and_are_named(caplog, monkeypatch):
     monkeypatch.setattr(background, "_gil_holder", [])
-    began = time.thread_time()
-    sum(range(5_000_000))
-    size = int(5_000_000 * 0.2 / (time.thread_time() - began))
+    size = size_for(0.2)
     async with OrbitNode(port=0, actors=[Import]) as node:
         run = await node.launch(node.actor(Import, "a").load, size)
         assert max(await run.result(150)) <= 4
@@ -65,24 +64,17 @@ async def test_steps_that_delay_the_loop_run_in_turn_and_are_named(caplog, monke
     assert background.gil_problem().startswith("the step 'parse' of ")
 
 
-@pytest.mark.slow
 @pytest.mark.real_loop
-@pytest.mark.usefixtures("usual_collector")
-async def test_steps_that_first_wait_and_then_parse_together_make_way_for_the_loop(monkeypatch):
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="only in CPython does `sum` keep the GIL")
+async def test_a_delay_is_forgotten_once_the_loop_is_on_time(caplog, monkeypatch):
     monkeypatch.setattr(background, "_gil_holder", [])
-    parsed.clear()
-    turns = 0
-    hooks = gc.callbacks[:]
-    gc.callbacks.clear()  # Hypothesis leaves a hook behind
-    try:
-        async with OrbitNode(port=0, actors=[Import]) as node:
-            run = await node.launch(node.actor(Import, "a").fetch)
-            async with asyncio.timeout(150):
-                while len(parsed) < 72:
-                    await asyncio.sleep(0.001)
-                    turns += len(parsed) >= 24
-            assert all(await run.result(150))
-        assert not gc.callbacks
-    finally:
-        gc.callbacks[:] = hooks
-    assert turns > 48, "the loop has had less than one turn for each document"
+    async with OrbitNode(port=0, actors=[Import]) as node:
+        await node.actor(Import, "a").fetch([size_for(0.3)])
+        crowded = asyncio.ensure_future(node.actor(Import, "a").fetch([0] * CROWD))
+        ticks = 0  # unlike seconds, they do not pass while a busy machine runs other processes
+        while not crowded.done():
+            await asyncio.sleep(0.02)
+            ticks += 1
+        await crowded
+    assert "computes on a thread" in caplog.text
+    assert ticks < 100
