@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -11,6 +13,7 @@ from orbit_lite._admin.node import Node
 from orbit_lite._admin.stalls.watchdog import Recipient, Watchdog
 from orbit_lite._admin.status.diagnosis import Stall, send_stall
 from orbit_lite._admin.status.stalls import Stalls
+from orbit_lite._runtime.debuggers import is_debugged
 from orbit_lite.directory.replicated._service import STUCK_PATH, stuck_report
 from orbit_lite.errors import ClusterError
 from orbit_lite.model import AddressableReference, NodeId
@@ -40,10 +43,12 @@ class Containment:
     def __post_init__(self) -> None:
         #: Ends the process, from any thread. Only a program that is nothing but a node sets it.
         self.exit: Callable[[], None] | None = None
+        #: When a debugger was last seen during a stall of the node, if that was alone.
+        self._debugged_at = -math.inf
         self.part = Watchdog(
             self.node.actors,
             self.node.config,
-            note=self.stalls.note,
+            note=self.note,
             recipients=self._recipients,
             make_pool=self.make_pool,
             on_limit=self._give_up,
@@ -62,14 +67,23 @@ class Containment:
     def _give_up(self) -> None:
         config = self.node.config
         is_in_cluster = config.raft or config.directory is not None or self.routes.others
-        if self.exit is not None and config.exit_on_stall and is_in_cluster:
+        if self.exit is None or not config.exit_on_stall or not is_in_cluster:
+            return
+        self._look_for_debugger()
+        if time.monotonic() - self._debugged_at >= config.stall_timeout:  # pdb removes its hooks at `continue`
             self.exit()
+
+    def _look_for_debugger(self) -> None:
+        if self.routes.is_alone and is_debugged():
+            self._debugged_at = time.monotonic()
 
     def note(self, stall: Stall) -> None:
         """Take the report of a shard or of another member. A shard on a thread ends only with its node."""
         self.stalls.note(stall)
         config = self.node.config
         is_ours = split_shard(NodeId.parse(stall.node_id))[0] == self.node.node_id
+        if is_ours:
+            self._look_for_debugger()
         if is_ours and config.shard_carrier == "thread" and stall.seconds >= config.stall_timeout:
             self._give_up()
 

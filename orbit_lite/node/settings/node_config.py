@@ -231,7 +231,7 @@ class NodeConfig(Config):
 
     exit_on_stall: bool = flag(True, key="server.exit_on_stall")
     """Let `orbit-lite serve` exit with status 1 when a node of a cluster has been blocked for `stall_timeout`, so that
-    its supervisor restarts it. A node in a program of your own never exits."""
+    its supervisor restarts it. A node alone stays under a debugger, and one in a program of your own never exits."""
 
     drain_timeout: float = seconds(30.0, 0.0, 86_400.0, key="drain.timeout")
     """Time that a stopping node gets to finish its running calls. Open streams get only 2 s, and a node that has

@@ -57,6 +57,8 @@ class Routes:
         self.sockets: Sequence[str] = ()
         #: The addresses of the other members. Any thread may read it.
         self.others: Sequence[str] = ()
+        #: Whether no other member runs. Any thread may read it.
+        self.is_alone = True
         #: Called with all members after each change.
         self.on_members: Callable[[Sequence[NodeInfo]], None] | None = None
         #: Called with each shard of another node that has ended or has a new port.
@@ -104,7 +106,9 @@ class Routes:
     async def _follow(self) -> None:
         while True:
             self.renew_marks()
-            nodes = [view.node for view in self._directory.members()]
+            views = self._directory.members()
+            self.is_alone = all(view.node.id == self._node_id for view in views if view.reachable)
+            nodes = [view.node for view in views]
             self.others = [node.url for node in nodes if node.url and node.id != self._node_id]
             before = self._sharded
             self._sharded = {node.id: found for node in nodes if (found := self._read(node)) is not None}

@@ -15,12 +15,17 @@ from orbit_lite.testing._ports import reserve
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(150)]
 
 ACTORS = """
-import asyncio, os, time
+import asyncio, os, pdb, time
 from dataclasses import dataclass
 from pathlib import Path
 from orbit_lite import ActorContext, actor, blocking
 
 HERE = Path(__file__).parent
+
+class Keyboard:
+    def readline(self):
+        time.sleep(4)
+        return "continue"
 
 @dataclass
 class Count:
@@ -57,6 +62,11 @@ class Job:
         while not (HERE / "go").exists():
             time.sleep(0.05)
         self.state.value += 1
+
+    async def debug(self):
+        pdb.Pdb(stdin=Keyboard(), stdout=open(os.devnull, "w"), nosigint=True, readrc=False).set_trace()
+        time.sleep(0.5)
+        return 7
 
     async def crash(self):
         self._note("crash")
@@ -175,6 +185,14 @@ async def test_a_node_that_stays_blocked_exits_and_the_call_gets_no_third_one(cl
         with pytest.raises(InvocationFailed, match="not tried again"):
             await cluster.result(call(client, 0, "block"))
     assert (len(cluster.runs("block")), cluster.exits) == (2, [1, 1])
+
+
+async def test_a_node_alone_survives_a_breakpoint_but_no_other_stall(cluster):
+    async with await cluster.form(1, settings="stall_timeout = 2") as client:
+        assert await cluster.result(call(client, 0, "debug")) == 7
+        assert not cluster.exits
+        await asyncio.gather(client.actor("Job", 0).invoke("block", timeout=2), return_exceptions=True)
+    assert await asyncio.to_thread(cluster.processes["n0"].wait, 60) == 1
 
 
 async def test_the_actor_of_a_node_that_may_not_exit_moves_when_the_report_ends(cluster):

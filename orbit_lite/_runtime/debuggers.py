@@ -1,0 +1,20 @@
+"""Tells whether this process is being debugged, by the two hooks that Python offers to debuggers."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from contextlib import suppress
+
+
+def is_debugged() -> bool:
+    """Return whether a debugger has registered, or traces any thread. A tracer of coverage counts, too."""
+    monitoring = getattr(sys, "monitoring", None)
+    if monitoring is not None and monitoring.get_tool(monitoring.DEBUGGER_ID) is not None:
+        return True
+    for innermost in sys._current_frames().values():  # `sys.gettrace` knows only the calling thread
+        with suppress(SystemError):  # on PyPy, if compiled code has left a frame meanwhile
+            frames = [frame for frame, _ in traceback.walk_stack(innermost)]
+            if any(frame.f_trace is not None for frame in frames[:-1]):  # pdb never clears the outermost frame
+                return True
+    return False
