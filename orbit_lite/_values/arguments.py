@@ -21,7 +21,7 @@ from typing import Any, TypeGuard
 
 from orbit_lite._values.base import ARGUMENT, Run
 from orbit_lite._values.notes import attach, detach, note_of, noted
-from orbit_lite._values.plain import without_numpy
+from orbit_lite._values.plain import as_builtin
 from orbit_lite.errors import Executed, SerializationError, quote
 from orbit_lite.model import Json, JsonText
 from orbit_lite.model._limits import DEEPEST_VALUE, MOST_INTEGER_BITS
@@ -308,9 +308,9 @@ def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
             _check_text(key, name)
             copy[str.__str__(key)] = json_copy(item, name, depth - 1)
         return copy
-    number = without_numpy(value)
-    if type(number) in _SCALARS:
-        return json_copy(number, name)
+    builtin = as_builtin(value)
+    if type(builtin) in _SCALARS:
+        return json_copy(builtin, name)
     raise SerializationError(f"{name}: {kind_of(value)} is not a JSON value")
 
 

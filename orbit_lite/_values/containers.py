@@ -15,7 +15,7 @@ from typing import Any
 from orbit_lite._values.base import RESULT, STATE, Converter, Run, misfit, placed
 from orbit_lite._values.defaults import is_self_contained
 from orbit_lite._values.notes import attach, detach, note_of, noted
-from orbit_lite._values.plain import Misfit, shown, without_numpy
+from orbit_lite._values.plain import Misfit, as_builtin, shown
 from orbit_lite._values.scalars import SCALARS
 from orbit_lite.errors import quote
 from orbit_lite.model.json import kind_of, parse_strictly, write_json
@@ -291,7 +291,7 @@ def _dump_any(value: Any, run: Run) -> Any:
         written = (_ANY_MAP if isinstance(value, dict) else _ANY_ARRAY).dump(value, run)
         run.depth -= 1
         return written
-    value = without_numpy(value)
+    value = as_builtin(value)
     for cls, (_, exactly) in SCALARS.items():
         if isinstance(value, cls):
             return exactly(value)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import sys
 from collections import abc
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Annotated, Any, ForwardRef, Literal, NewType, Union, get_args, get_origin, get_type_hints
@@ -174,8 +175,12 @@ def name_of(annotation: object) -> str:
     return str(annotation).removeprefix("typing.")
 
 
-def without_numpy(value: Any) -> Any:
-    """Return Python's own number or bool for one of numpy, and any other value as it is."""
+def as_builtin(value: Any) -> Any:
+    """Return Python's own value for a number or bool of numpy, or a lazy text of Django. Else return the value."""
+    lazy: Any = getattr(sys.modules.get("django.utils.functional"), "Promise", ())
+    if isinstance(value, lazy):
+        with suppress(TypeError):  # it stands for no text. `str` would hide that.
+            return str.__str__(value + "")
     scalar: Any = getattr(sys.modules.get("numpy"), "generic", ())
     return value.item() if isinstance(value, scalar) and value.dtype.kind in "biuf" else value
 

@@ -7,7 +7,7 @@ from types import NoneType
 from typing import Any, get_args
 
 from orbit_lite._values.base import Converter, Run, misfit
-from orbit_lite._values.plain import Misfit, without_numpy
+from orbit_lite._values.plain import Misfit, as_builtin
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model.json import write_json
 
@@ -35,7 +35,7 @@ def of_scalar(cls: type) -> Converter:
 
     def dump(value: Any, _: Run) -> Any:
         if not isinstance(value, passing):
-            value = without_numpy(value)
+            value = as_builtin(value)
             if not isinstance(value, passing):
                 raise misfit(cls, value)
         return exactly(value)

@@ -13,7 +13,7 @@ from typing import Any, Literal, get_args, get_origin
 
 from orbit_lite._values.base import Converter, Run, misfit
 from orbit_lite._values.changes.members import widening
-from orbit_lite._values.plain import Misfit, constraints_of, name_of, plain_of, without_numpy
+from orbit_lite._values.plain import Misfit, as_builtin, constraints_of, name_of, plain_of
 from orbit_lite.errors import ConfigurationError
 
 
@@ -51,9 +51,9 @@ def of_union(
         if cls in as_is:
             return value
         if cls not in orders:
-            number = without_numpy(value)
-            if type(number) is not cls:
-                return dump(number, run)
+            builtin = as_builtin(value)
+            if type(builtin) is not cls:
+                return dump(builtin, run)
             orders[cls] = sorted(members, key=lambda member: _distance(cls, member.converter.cls))
         errors = []
         for member in orders[cls]:

@@ -13,7 +13,7 @@ from orbit_lite._values.arguments import MAX_DEPTH, parse_result, render_json
 from orbit_lite._values.base import RESULT, Run, refused
 from orbit_lite._values.forms import Form
 from orbit_lite._values.notes import attach, detach, note_of, noted
-from orbit_lite._values.plain import Misfit, without_numpy
+from orbit_lite._values.plain import Misfit, as_builtin
 from orbit_lite.errors import SerializationError
 from orbit_lite.model.json import parse_strictly, write_json
 
@@ -36,7 +36,7 @@ def write_step_result(value: object, form: Form | None, name: str) -> str:
 
 def _floats_as_texts(value: Any, name: str, depth: int) -> Any:
     """Return a copy, with its notes."""
-    value = without_numpy(value)
+    value = as_builtin(value)
     if isinstance(value, float) and not math.isfinite(value):
         return noted(float.__repr__(value), _FLOAT, Run(RESULT))
     if not isinstance(value, (dict, list, tuple)):
