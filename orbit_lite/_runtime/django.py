@@ -37,20 +37,25 @@ def _connection_handler() -> Any:
 
 
 def _for_each_connection(action: Callable[[Any], None]) -> None:
-    """Apply an action to this thread's connections. It never raises, since the step may have had its effect."""
+    """Empty the query logs of this thread's connections, and apply an action to each connection.
+
+    It never raises, since the step may have had its effect.
+    """
     handler = _connection_handler()
     if handler is None:
         return
     try:
         for connection in handler.all(initialized_only=True):
             if not connection.in_atomic_block:  # else it belongs to a `TestCase`, or to other code that is under way
+                if not connection.force_debug_cursor:  # else a test counts the queries
+                    connection.queries_log.clear()  # `DEBUG` fills it, and Django empties it only for a request
                 action(connection)
     except Exception:  # noqa: BLE001  # each driver has errors of its own
         _log.exception("a database connection of Django could not be closed")
 
 
 def close_stale_connections() -> None:
-    """Close this thread's connections that are broken or too old."""
+    """Close this thread's connections that are broken or too old, and empty their query logs."""
     _for_each_connection(lambda connection: connection.close_if_unusable_or_obsolete())
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 import sys
+from weakref import WeakSet
 
 from orbit_lite.telemetry.logs import LIBRARY_LOGGER, configure_logging, enable_library_loggers, handlers_of
 
@@ -19,7 +20,10 @@ class NodeLogging:
         root = logging.getLogger()
         library = logging.getLogger(LIBRARY_LOGGER)
         handler = configure_logging(level, format)
-        handler.addFilter(lambda record: not _is_written_by_other(record, handler))
+        #: The events that have passed the filters of one of the application's handlers for stdout or stderr.
+        self._written: WeakSet[logging.LogRecord] = WeakSet()
+        handler.addFilter(lambda record: record not in self._written and not _is_written_by_other(record, handler))
+        self._watch_filters()
         root.removeHandler(handler)
         library.addHandler(handler)
         library.setLevel(root.level)  # the application may give the root another level
@@ -35,6 +39,7 @@ class NodeLogging:
         if logging.lastResort is self._handler:
             logging.lastResort = self._last_resort
         enable_library_loggers()
+        self._watch_filters()
         is_ours = self._handler in library.handlers  # a configuration that names the logger replaces its handlers
         if self._earlier_handlers.issuperset(root.handlers):
             root.addHandler(self._handler)
@@ -43,6 +48,18 @@ class NodeLogging:
         elif is_ours and library.propagate:
             library.propagate = False
             library.addHandler(_Relay())
+
+    def _watch_filters(self) -> None:
+        """Learn what the handlers with filters write, such as Django's for `DEBUG`. A filter must not run twice."""
+        for logger in (logging.root, *logging.root.manager.loggerDict.values()):
+            for handler in getattr(logger, "handlers", ()):
+                if _is_console(handler) and handler.filters:
+                    handler.removeFilter(self._note_written)
+                    handler.addFilter(self._note_written)  # it runs only if all others have passed
+
+    def _note_written(self, record: logging.LogRecord) -> bool:
+        self._written.add(record)
+        return True
 
 
 class _Relay(logging.Handler):
