@@ -25,6 +25,7 @@ from orbit_lite.errors import ConfigurationError
 _POLL = 0.25
 #: Seconds for a node to stop. Its event loop may be stuck in the very code that has been changed.
 _PATIENCE = 10.0
+_WAITS = "the node starts again when a Python file changes"
 
 
 class ProgramFiles:
@@ -44,6 +45,16 @@ class ProgramFiles:
             error = error.__cause__
         self._folders = {Path.cwd(), *(Path(file).parent for file in files if is_own_file(file))}
 
+    def add_neighbours(self) -> None:
+        """Watch the folders of all watched files: the program may have got a module that this process lacks."""
+        self._folders |= {Path(file).parent for file in self._files()}
+
+    def wait(self) -> list[str]:
+        """Wait until files have changed, and return them."""
+        while not (changed := self.changed()):
+            time.sleep(_POLL)
+        return changed
+
     def changed(self) -> list[str]:
         """Return the files that have changed since the last look, or at first since this object was made."""
         found = []
@@ -61,10 +72,15 @@ class ProgramFiles:
 
 
 class Reloader:
-    """Watches the files from a thread, stops the node after a change, and then replaces the process."""
+    """Watches the files from a thread, stops the node after a change, and then replaces the process.
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
+    Args:
+        can_start: returns whether a new process would come as far as its own reloader, and else shows why not.
+    """
+
+    def __init__(self, tell: Callable[[str], None], can_start: Callable[[], bool] = lambda: True) -> None:
         self._tell = tell
+        self._can_start = can_start
         self.files = ProgramFiles()
         self._has_changed = threading.Event()
         self._has_ended = threading.Event()
@@ -78,7 +94,7 @@ class Reloader:
         except ConfigurationError as error:
             self.files.add_failure(error)
             show(error)
-            self._tell("the node starts again when a Python file changes")
+            self._tell(_WAITS)
         else:
             if not self._has_changed.is_set():
                 return
@@ -92,17 +108,23 @@ class Reloader:
             stop()
 
     def _watch(self) -> None:
-        while not (changed := self.files.changed()):
-            time.sleep(_POLL)
+        changed = self.files.wait()
         self._has_changed.set()
         self._tell(f"{changed[0]} has changed: the node restarts")
         with suppress(RuntimeError):  # its event loop is closed
             self._stop()
         time.sleep(_POLL)  # an editor may still be writing
         self._has_ended.wait(_PATIENCE)
-        for file in changed + self.files.changed():
-            with suppress(OSError):  # Python would trust it after an edit of the same size in the same second
-                Path(cache_from_source(file)).unlink()
+        while changed:
+            for file in changed + self.files.changed():
+                with suppress(OSError):  # Python would trust it after an edit of the same size in the same second
+                    Path(cache_from_source(file)).unlink()
+            if self._can_start():
+                changed = self.files.changed()
+            else:
+                self._tell(_WAITS)
+                self.files.add_neighbours()
+                changed = self.files.wait()
         logging.shutdown()
         sys.stdout.flush()
         restart()

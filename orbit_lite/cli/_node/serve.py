@@ -7,6 +7,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -61,7 +62,7 @@ def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any)
         return
     from orbit_lite.node._reload import Reloader
 
-    reloader = Reloader(partial(print, file=sys.stderr))
+    reloader = click.get_current_context().find_object(Reloader) or Reloader(partial(print, file=sys.stderr))
     reloader.run(partial(run_node, reloader=reloader), lambda error: Problem.of(error).show(as_json=as_json))
 
 
@@ -84,11 +85,15 @@ def serve_node(
 
     given = invited(reload())
     config = given if reloader is None else _with_disk(given)
+    new_folder = None if config.data_dir is None or os.path.lexists(config.data_dir) else config.data_dir
     node_logging = NodeLogging(config.log_level, config.log_format)
     sys.path.insert(0, str(Path.cwd()))  # users keep their actors there; `python -m` does the same
     if die_with_parent:
         threading.Thread(target=end_with_stdin, name="parent watch", daemon=True).start()
     node = make(config)
+    if new_folder is not None:  # another folder may also have files that belong in git
+        with suppress(OSError):
+            (new_folder / ".gitignore").write_text("*\n", encoding="utf-8")
     node._is_remembered = config is given  # without --reload, that command keeps the state in memory
     node._containment.exit = exit_blocked
     node._on_loaded = node_logging.settle
@@ -112,10 +117,13 @@ def serve_node(
     run(node.serve_forever(reload, on_ready=ready))
 
 
-def options_for_project(arguments: Sequence[str], actors: str, folder: Path) -> list[str]:
-    """Return what to add to the arguments of `serve`, so that it also hosts these actors, and keeps their state.
+def options_for_project(
+    arguments: Sequence[str], actors: Callable[[Sequence[str]], list[str]], folder: Path
+) -> list[str]:
+    """Return what to add to the arguments of `serve`, so that it also hosts a project's actors, and keeps their state.
 
     Args:
+        actors: gets the entries of `--actors` that the user has chosen, and returns those to add.
         folder: for a node whose options, file and variables give it no other place for the state.
     """
     try:
@@ -125,7 +133,9 @@ def options_for_project(arguments: Sequence[str], actors: str, folder: Path) -> 
         ).config
     except (click.ClickException, OrbitError):  # `serve` reports that
         return []
-    modules = [actors] if options["actor_modules"] else [*config.actor_modules, actors]  # a flag replaces the file's
+    modules = actors(config.actor_modules)
+    if not options["actor_modules"]:  # a flag replaces the file's
+        modules = [*config.actor_modules, *modules]
     added = [f"--actors={module}" for module in modules]
     return [*added, f"--data-dir={folder}"] if _is_in_memory(config) else added
 

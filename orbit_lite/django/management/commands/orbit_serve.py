@@ -38,6 +38,6 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
         """Serve until the node is stopped."""
         declared_tasks()  # a module may use the ORM when it is imported, which Django forbids in an event loop
         folder = Path(getattr(settings, "BASE_DIR", ""), "tasks.orbit")
-        status = main(["serve", *args, *options_for_project(args, "orbit_lite.django:setup", folder)])
+        status = main(["serve", *args, *options_for_project(args, lambda _: ["orbit_lite.django:setup"], folder)])
         if status:
             raise SystemExit(status)  # `serve` has said why
