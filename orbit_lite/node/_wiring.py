@@ -16,6 +16,7 @@ from orbit_lite._actors.workflows.control.scheduler import Scheduler
 from orbit_lite._actors.workflows.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
+from orbit_lite._jobs.feeders import Feeders
 from orbit_lite._part import Drained
 from orbit_lite._store.machine import ACTORS
 from orbit_lite._two_phase.driver import TwoPhaseCommit
@@ -98,6 +99,7 @@ class Wiring(Generic[_Hosting]):
         #: The parts that run actors, and after them those that give them work: these drain first.
         self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
         self.work += [self._finish_steps(node), self._schedule(node)]
+        self.work.append(Feeders(node.registry, node.actors, lambda: not (self._is_held() or self.is_cut_off())).part)
 
     def _finish_steps(self, node: LocalNode) -> Part:
         """Return the part whose drain waits for the running steps, while the node still serves calls and launches."""
@@ -124,11 +126,15 @@ class Wiring(Generic[_Hosting]):
             marks=self._deliveries,
             check_clock=node._check_clock,
             members=self.homes.members,
-            is_held=lambda: self.raft is not None and (self.raft.holds_calls or self._is_behind),
+            is_held=self._is_held,
             is_alone=self.storage.poll_interval == math.inf,
             is_left_to_stranger=self.storage.is_left_to_stranger,
         )
         return Part("schedules", start=scheduler.start, drain=lambda _: scheduler.close(), close=scheduler.close)
+
+    def _is_held(self) -> bool:
+        """Return whether the node must start no run by itself, as in a restored copy."""
+        return self.raft is not None and (self.raft.holds_calls or self._is_behind)
 
     def _deliver(self, node: LocalNode) -> Part:
         storage, raft = self.storage, self.raft

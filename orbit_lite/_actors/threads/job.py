@@ -38,6 +38,7 @@ class StepJobs:
         run: the uid of its run.
         queue: the name of the queue in whose slot it works; empty: none.
         tickets: the ids of the slots that it works in.
+        is_last: the step has no retry left.
         may_begin: returns whether the step is still wanted here; None once it has ended, or if it changes actors.
     """
 
@@ -47,6 +48,7 @@ class StepJobs:
     run: str
     queue: str = ""
     tickets: tuple[str, ...] = ()
+    is_last: bool = True
     may_begin: Callable[[], bool] | None = None
     jobs: list[Job] = field(default_factory=list)
     _seconds_left: float | None = None

@@ -162,6 +162,7 @@ class StepAttempt(ABC):
             self.waits.lend = partial(keep_lending, host, holder)
         current_waits.set(self.waits)
         self._jobs = StepJobs(request.name, request.function, self._limit, run.uid)
+        self._jobs.is_last = self._number > self._step.retries
         for ticket in (run.ticket, holder.ticket):
             if ticket is not None:
                 self._jobs.queue = ticket.queue

@@ -1,0 +1,51 @@
+"""A feeder starts runs for work that waits outside the cluster, such as the rows of Django's outbox.
+
+An actor class names its feeder in the attribute `FEEDER`. A node runs each feeder of its classes once, in shard 0.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
+
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.registry import ActorRegistry
+from orbit_lite._part import Part
+
+FEEDER: Final = "__orbit_feeder__"
+
+#: Stops a feeder, and waits for its end for at most so many seconds.
+Stop: TypeAlias = Callable[[float], Awaitable[None]]
+#: Begins to feed, in the node's event loop. It gets the node's caller, and a test whether the node takes work now.
+Feeder: TypeAlias = Callable[[ActorCaller, Callable[[], bool]], Stop]
+
+#: Seconds for a feeder to end. Work that it has not handed over stays where it is.
+_PATIENCE: Final = 1.0
+
+
+class Feeders:
+    """The running feeders of one node."""
+
+    def __init__(self, registry: ActorRegistry, caller: ActorCaller, takes_work: Callable[[], bool]) -> None:
+        self._catalog = registry._catalog
+        self._caller = caller
+        self._takes_work = takes_work
+        self._running: dict[Feeder, Stop] = {}
+
+    @property
+    def part(self) -> Part:
+        """List it after the parts that run actors, so that it stops before them."""
+        return Part("feeders", start=self._start, drain=self._stop, close=self._stop)
+
+    def _start(self) -> None:
+        self._catalog.watchers[self._start] = None  # a class may be registered later
+        for actor_type in self._catalog.types.values():
+            feeder = getattr(actor_type.cls, FEEDER, None)
+            if feeder is not None and feeder not in self._running:
+                self._running[feeder] = feeder(self._caller, self._takes_work)
+
+    async def _stop(self, limit: float = _PATIENCE) -> None:
+        self._catalog.watchers.pop(self._start, None)
+        while self._running:
+            _, stop = self._running.popitem()
+            await stop(min(limit, _PATIENCE))
