@@ -8,7 +8,7 @@ import logging
 import threading
 import time
 import uuid
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, TypeAlias
 
@@ -17,7 +17,8 @@ from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.authors import WRITES_PER_ROW
 from orbit_lite._store.postgres.connection import Conflict, Connection, Run
 from orbit_lite._store.postgres.driver import Server
-from orbit_lite._store.postgres.excerpt import SCANS, Lookup
+from orbit_lite._store.postgres.excerpt import LARGE_COLUMNS, SCANS, Lookup
+from orbit_lite._store.postgres.replies import Reply, limited, reply_of
 from orbit_lite._store.postgres.scans import Scan, hits_of, statement_for
 from orbit_lite._store.postgres.schema import (
     IS_TICK_DUE,
@@ -47,8 +48,10 @@ _Found: TypeAlias = dict[Lookup, list[Row]]
 _ATTEMPTS: Final = 30
 #: Seconds for which a node extrapolates the database's clock, which stops during an outage.
 _EXTRAPOLATED: Final = 10.0
-#: Scans after which a statement takes no more callers. Each may return a megabyte.
-_MOST_SCANS: Final = 64
+#: Scans after which a statement takes no more callers.
+_MOST_SCANS: Final = 128
+#: A statement for so few keys or groups of scans is not worth the cost of limiting its reply.
+_FEW: Final = 4
 #: All commits of the cluster wait while the upgrade waits for its lock. Autovacuum gives way after a second.
 _UPGRADE: Final = ";\n".join(("SELECT 1 WHERE set_config('lock_timeout', '1500', true) IS NULL", *UPGRADE))
 #: Seconds for which a failed upgrade is not tried again.
@@ -233,21 +236,39 @@ class Database:
                     by_query.setdefault(query, []).append(key)
             await self._scan(by_query.pop(SCANS, []), found)
             for query, keys in by_query.items():
-                for key, *row in await self.reader.run(query, keys=keys):
-                    found[query, key].append(row)
+                await self._get(query, keys, found)
             return found
+
+    async def _get(self, query: str, keys: list[Any], found: _Found) -> None:
+        """Add the rows of each key."""
+        while keys:
+            rows, is_cut = await self._read(query, {"keys": keys}, len(keys), LARGE_COLUMNS.get(query))
+            for key, *row in rows:
+                found[query, key].append(row)
+            keys = [key for key in keys if key > rows[-1][0]] if is_cut else []
 
     async def _scan(self, groups: list[tuple[Scan, ...]], found: _Found) -> None:
         """Add the hits of each group of scans. A statement makes whole groups."""
         while groups:
-            taken, scans = [], list[Scan]()
-            while groups and len(scans) < _MOST_SCANS:
+            taken = []
+            scans = 0
+            while groups and scans < _MOST_SCANS:
                 taken.append(groups.pop())
-                scans += taken[-1]
-            statement, values = statement_for(scans, self.version)
-            hits = iter(hits_of(await self.reader.run(statement, **values) if statement else [], len(scans)))
-            for group in taken:
-                found[SCANS, group] = [next(hits) for _ in group]
+                scans += len(taken[-1])
+            statement, values = statement_for(taken, self.version)
+            rows, is_cut = await self._read(statement, values, len(taken), "value") if statement else ([], False)
+            if is_cut:
+                answered = rows[-1][0] + 1
+                groups += taken[answered:]
+                del taken[answered:]
+            for group, hits in zip(taken, hits_of(rows, taken), strict=True):
+                found[SCANS, group] = list(hits)
+
+    async def _read(self, query: str, values: Mapping[str, object], count: int, large: str | None) -> Reply:
+        """Run a query for `count` values of its first column, `wanted`. large: see `limited`."""
+        if large is None or count <= _FEW:
+            return Reply(await self.reader.run(query, **values), is_cut=False)
+        return reply_of(await self.reader.run(limited(query, "wanted", large), **values))
 
     async def close(self) -> None:
         """Close both connections. Pending requests fail."""

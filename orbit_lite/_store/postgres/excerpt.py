@@ -27,6 +27,7 @@ from orbit_lite._store.postgres.reading import scan_of_actors, scan_of_key
 from orbit_lite._store.postgres.scans import Scan
 from orbit_lite._store.postgres.schema import (
     ANSWERS,
+    BODY_END,
     CALLS,
     CALLS_BY_NAME,
     DROPPED,
@@ -37,8 +38,10 @@ from orbit_lite._store.postgres.schema import (
     ROWS,
     SAVED,
     TRANSACTIONS,
+    RecordRow,
     Row,
     Table,
+    Verb,
     Writes,
 )
 from orbit_lite._store.postgres.seen import MOST_ROWS, Seen, SeenRecords
@@ -51,7 +54,7 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import RECOVERY, UNCLAIMED, UPKEEP
 from orbit_proto.orbit import lite
 
-__all__ = ["SCANS", "Excerpt", "Lookup", "is_upkeep", "rows_of"]
+__all__ = ["LARGE_COLUMNS", "SCANS", "Excerpt", "Lookup", "is_upkeep", "rows_of"]
 
 #: A query, and what it looks for: one of its `:keys`, or a tuple with the values `:a`, `:b` and `:c`.
 Lookup: TypeAlias = tuple[str, Any]
@@ -63,7 +66,8 @@ SCANS: Final = "scans"
 _BY_ID: Final = {
     **{table: table.select() for table in (TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
     **{
-        table: f"SELECT id, {', '.join(RECORDS[2].columns)} FROM {SAVED[version]} WHERE id = ANY(:keys::BYTEA[])"
+        table: f"SELECT id AS wanted, {', '.join(RecordRow._fields)} FROM {SAVED[version]}"
+        " WHERE id = ANY(:keys::BYTEA[])"
         for version, table in RECORDS.items()
     },
 }
@@ -72,6 +76,14 @@ _CALLS_OF, _CALL_NAMED = CALLS.select("actor_id"), CALLS.select("name_id")
 #: The queries whose empty results the statement checks, with their tables.
 _MAY_LACK: Final = {_CALL_NAMED: CALLS_BY_NAME, _BY_ID[ANSWERS]: ANSWERS, _BY_ID[REPEATED]: REPEATED}
 _RECOVERIES_OF: Final = f"{_CALLS_OF} AND {IS_RECOVERY}"
+#: The queries for `:keys` whose rows may come in several replies, each with the column that may be large.
+#: That for transactions is not among them: `Journal.begin` must see two of their rows at one moment.
+LARGE_COLUMNS: Final = {
+    **{_BY_ID[table]: "state" for table in RECORDS.values()},
+    **dict.fromkeys((_BY_ID[CALLS], _CALLS_OF, _CALL_NAMED), "body"),
+    _BY_ID[ANSWERS]: "result",
+    _BY_ID[REPEATED]: "answers",
+}
 #: The position of a column in a row of the calls.
 _NAME_ID: Final = 3
 _CALLS: Final = f"SELECT {', '.join(CALLS.columns)} FROM $schema.calls"
@@ -83,10 +95,8 @@ _DUE_PAGE: Final = 16
 _NAMES: Final = "SELECT name FROM {} WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
 #: Larger than any index, and than the number of any scheduled call.
 _LAST: Final = 1 << 62
-#: The positions of two columns in a row of the records.
-_KEYS, _SPACES = 5, 6
 _PLAIN_RECORD: Final = Seen(0, 0)
-_NO_RECORD: Final[Row] = (b"", 0, 0, None, b"", b"", b"")
+_NO_RECORD: Final = RecordRow(b"")
 
 
 def _key_within(actor: str, name: str) -> bytes:
@@ -152,7 +162,20 @@ def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[by
 
 
 def _written(writes: Writes, table: Table) -> Iterator[Row]:
-    return chain(writes.get(("insert", table), ()), writes.get(("put", table), ()))
+    return chain(writes.get(("insert", table), ()), writes.get(("put", table), ()), writes.get(("amend", table), ()))
+
+
+def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
+    """Return how to replace a checked row, without sending back a large value that stays the same."""
+    if isinstance(stored, RecordRow) and isinstance(row, RecordRow):
+        if row.version == stored.version and row.state == stored.state:
+            return "amend", row
+    elif table is CALLS:
+        *columns, body = row
+        beginning = stored[-1][:-BODY_END]
+        if beginning and body.startswith(beginning):
+            return "splice", (*columns, body.removeprefix(beginning))
+    return "put", row
 
 
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
@@ -202,6 +225,8 @@ class Excerpt:
         self._changes = 0
         self._is_deciding = False  # on an entry
         self._is_presuming = False
+        #: The ids of the records that were not loaded. Their rows have only the columns that the statement checks.
+        self._presumed: set[bytes] = set()
         #: The records after the entry, and the lives that its claims have begun.
         self.applied: RecordsState
         self.lives: dict[str, Life | None] = {}
@@ -240,7 +265,9 @@ class Excerpt:
                 for call in change.answers:
                     found[_BY_ID[ANSWERS], _key_within(actor, call)] = ()
             elif (record := _expected(change, seen)) is not None:
-                found[records, key] = [(key, change.epoch, change.read, None, b"", record.index_keys, record.spaces)]
+                presumed = RecordRow(key, change.epoch, change.read, keys=record.index_keys, spaces=record.spaces)
+                found[records, key] = [presumed]
+                self._presumed.add(key)
                 for row, exists in record.has_row.items():
                     found[_HAS_ROW, row] = [()] if exists else ()
 
@@ -276,6 +303,8 @@ class Excerpt:
         call_entries = self._call_entries(state.recent, read[CALLS]) if state.recent.calls else {}
         if entry.claims and is_new and not self.missing:  # answers are read after the record that covers them
             self._begin_lives(state, entry.claims, read[self._records])
+        if self.missing:
+            self._ask_for_whole_commits(entry)
         if self.missing or not is_new:
             return reply, None
         self.applied = state
@@ -283,16 +312,27 @@ class Excerpt:
         for (query, key), rows in self.found.items():
             if not rows and query in _MAY_LACK:
                 writes.setdefault(("lack", _MAY_LACK[query]), []).append((key,))
-        span, before = self.now_ms // SPAN_MS, read[self._records]
+        span = self.now_ms // SPAN_MS
+        before = cast("Mapping[bytes, RecordRow]", read[self._records])
         entries = self._changed_entries(state.recent, before, index, span) if self.version > 1 else ()
         others = rows_of(state.recent, index, span, call_entries)
         for table, key, row in chain(self._changed_records(state, before), entries, others):
             if table.checked and key not in read[table]:
                 if row is not None:
                     writes.setdefault(("insert", table), []).append(row)
+            elif table.checked and row is not None:
+                verb, sent = _replacement(table, read[table][key], row)
+                writes.setdefault((verb, table), []).append(sent)
             else:
                 writes.setdefault(("put" if row else "delete", table), []).append(row or (key,))
         return reply, {step: sorted(rows, key=itemgetter(0)) for step, rows in writes.items()}
+
+    def _ask_for_whole_commits(self, entry: Entry) -> None:
+        """Ask for all records of each commit that lacks one. The rules stop at the first, and would ask one by one."""
+        for commit in entry.commits:
+            lookups = {(_BY_ID[self._records], key_of(change.stored_actor)) for change in commit.changes}
+            if not self.missing.isdisjoint(lookups):
+                self.missing |= lookups.difference(self.found)
 
     def _begin_lives(self, state: RecordsState, claims: Sequence[str], before: Container[bytes]) -> None:
         for actor in claims:
@@ -300,24 +340,23 @@ class Excerpt:
                 self.found[_BY_ID[REPEATED], key_of(actor)] = ()
             self.lives[actor] = state.life(actor, state.head.index)
 
-    def _changed_records(self, state: RecordsState, before: Mapping[bytes, Row]) -> Iterator[_Changed]:
+    def _changed_records(self, state: RecordsState, before: Mapping[bytes, RecordRow]) -> Iterator[_Changed]:
         recent = state.recent
         for actor in recent.records.keys() | recent.index_keys.keys():
             key, record = key_of(actor), state.record(actor)
-            keys, spaces = before.get(key, _NO_RECORD)[_KEYS:]
-            keys = recent.index_keys.get(actor, keys) or b""
-            if (changed := recent.spaces.get(actor)) is not None:
-                spaces = pack_spaces(changed)
-            yield self._records, key, record and (key, *record, actor.encode(), keys, spaces)
+            stored = before.get(key, _NO_RECORD)
+            keys = recent.index_keys.get(actor, stored.keys) or b""
+            spaces = pack_spaces(recent.spaces[actor]) if actor in recent.spaces else stored.spaces
+            yield self._records, key, record and RecordRow(key, *record, actor.encode(), keys, spaces)
 
     def _changed_entries(
-        self, recent: Recent, before: Mapping[bytes, Row], index: int, span: int
+        self, recent: Recent, before: Mapping[bytes, RecordRow], index: int, span: int
     ) -> Iterator[_Changed]:
         """Yield the index entries that have changed, and the guards of the unique keys that are taken."""
         taken = set[bytes]()
         for actor, packed in recent.index_keys.items():
             row = before.get(key_of(actor), _NO_RECORD)
-            if (earlier := row[_KEYS] if row[2] else None) != packed:
+            if (earlier := row.keys if row.version else None) != packed:
                 old, new = stored_entries(actor, earlier), stored_entries(actor, packed)
                 yield from ((ENTRIES, entry[0], None) for entry in entry_rows(actor, old - new))
                 yield from ((ENTRIES, entry[0], entry) for entry in entry_rows(actor, new - old))
@@ -328,13 +367,14 @@ class Excerpt:
 
     def note_written(self, writes: Writes, seen: SeenRecords) -> None:
         """Keep the records that a committed entry has loaded or written, and its calls of UPKEEP."""
-        before = {row[0]: row for row in writes.get(("check", self._records), ())}
-        after = {row[0]: row for row in _written(writes, self._records)}
-        for key, epoch, version, _, name, keys, spaces in (before | after).values():
-            if name:  # else it was presumed
-                actor = name.decode()
-                has_row = self._known_rows(actor, seen.get(actor), before.get(key, _NO_RECORD)) if spaces else {}
-                seen.note(actor, Seen(epoch, version, keys, spaces, has_row))
+        before = {row.id: row for row in cast("list[RecordRow]", writes.get(("check", self._records), []))}
+        after = {row.id: row for row in cast("Iterator[RecordRow]", _written(writes, self._records))}
+        for key, record in (before | after).items():
+            if key in self._presumed and key not in after:
+                continue
+            actor = record.name.decode()
+            has_row = self._known_rows(actor, seen.get(actor), before.get(key, _NO_RECORD)) if record.spaces else {}
+            seen.note(actor, Seen(record.epoch, record.version, record.keys, record.spaces, has_row))
         for row in writes.get(("check", CALLS), ()):
             seen.calls.pop(row[_NAME_ID], None)
         for (name_id,) in writes.get(("lack", CALLS_BY_NAME), ()):
@@ -344,9 +384,9 @@ class Excerpt:
             if is_upkeep(call.method, call.arguments):  # other nodes change all others too often
                 seen.note_call(row[_NAME_ID], row)
 
-    def _known_rows(self, actor: str, earlier: Seen | None, before: Row) -> dict[bytes, bool]:
+    def _known_rows(self, actor: str, earlier: Seen | None, before: RecordRow) -> dict[bytes, bool]:
         """Return `Seen.has_row` after the entry. earlier: what was seen. before: the record that the entry found."""
-        is_current = earlier is not None and (earlier.epoch, earlier.version) == (before[1], before[2])
+        is_current = earlier is not None and (earlier.epoch, earlier.version) == (before.epoch, before.version)
         known = dict(earlier.has_row) if earlier is not None and is_current else {}
         recent = self.applied.recent
         for space in recent.spaces.get(actor, {}).values():
@@ -418,16 +458,21 @@ class Excerpt:
         rows = self._rows(_BY_ID[table], key)
         return rows[0] if rows else None
 
+    def _record_row(self, actor: str) -> RecordRow | None:
+        return cast("RecordRow | None", self._row(self._records, key_of(actor)))
+
     def add(self, lookup: Lookup, rows: Sequence[Row]) -> None:
         """Add the rows that a lookup has found."""
+        if lookup[0] == _BY_ID[self._records]:
+            rows = [RecordRow(*row) for row in rows]
         self.found[lookup] = rows
         if lookup[0] in (_CALLS_OF, _CALL_NAMED, _CALLS_AT, _DUE):
             for row in rows:
                 self.found.setdefault((_BY_ID[CALLS], row[0]), [row])
 
     def record(self, actor: str) -> Record | None:
-        row = self._row(self._records, key_of(actor))
-        return None if row is None else (row[1], row[2], row[3])
+        row = self._record_row(actor)
+        return None if row is None else (row.epoch, row.version, row.state)
 
     def repeated(self, actor: str) -> Sequence[Answer]:
         row = self._row(REPEATED, key_of(actor))
@@ -465,13 +510,13 @@ class Excerpt:
         return [_stored_call(row) for row in self._rows(_DUE, (*position, limit))]
 
     def spaces(self, actor: str) -> dict[str, StoredSpace]:
-        return unpack_spaces((self._row(self._records, key_of(actor)) or _NO_RECORD)[_SPACES])
+        return unpack_spaces((self._record_row(actor) or _NO_RECORD).spaces)
 
     def count_rows(self, space: bytes, keys: Collection[bytes]) -> int:
         return sum([len(self._rows(_HAS_ROW, space + key)) for key in keys])
 
     def index_keys(self, actor: str) -> bytes:
-        return cast(bytes, (self._row(self._records, key_of(actor)) or _NO_RECORD)[_KEYS])
+        return (self._record_row(actor) or _NO_RECORD).keys
 
     def scan_index(self, *_: object) -> Iterator[object]:
         """Return nothing: `_Indexes` adds what is stored."""

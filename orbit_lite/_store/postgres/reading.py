@@ -59,7 +59,8 @@ class RowRead:
             self._space = unpack_spaces(self._spaces).get(question.space, NO_SPACE)
             self._seen.note(self._actor, Seen(record.epoch, record.version, record.index_keys, self._spaces))
         space = self._space
-        if (space.id, space.floor) != (guess.id, guess.floor):
+        wants_rows = isinstance(question, ScanRows) or question.keys
+        if wants_rows and (space.id, space.floor) != (guess.id, guess.floor):
             return None
         if isinstance(question, ScanRows):
             return RowPage(record.version, space.size, [(hit.key, hit.value) for hit in hits], _has_more(hits))

@@ -99,29 +99,33 @@ _SOURCES: Final[dict[_Source, str]] = {
 _NOTHING: Final = f"SELECT id, ''::BYTEA, {_RECORD} FROM {{saved}} WHERE false"
 _OLD_SOURCES: Final[dict[_Source, str]] = {**_SOURCES, "rows": _NOTHING, "entries": _NOTHING, "actors": _UNLISTED}
 _GIVEN: Final = {
-    **dict.fromkeys(("scan", "part", "most", "room", "with_state"), "BIGINT"),
+    **dict.fromkeys(("wanted", "scan", "part", "most", "room", "with_state"), "BIGINT"),
     **dict.fromkeys(("low", "high", "signatures", "lacking"), "BYTEA"),
 }
 #: The size of a value is known without reading it, so the server reads only those that fit into the page.
 _PAGES: Final = f"""
-SELECT scan, place, part, total, key, value, name, epoch, version, keys FROM (
-    SELECT *, row_number() OVER page AS place, count(*) OVER (PARTITION BY scan) AS total, coalesce(sum(
+SELECT wanted, scan, place, part, total, key, value, name, epoch, version, keys FROM (
+    SELECT *, row_number() OVER page AS place, count(*) OVER (PARTITION BY wanted, scan) AS total, coalesce(sum(
         length(key) + coalesce(length(value), 0) + length(name) + length(keys)
     ) OVER (page ROWS BETWEEN UNBOUNDED PRECEDING AND 1 PRECEDING), 0) AS bytes_before
     FROM unnest({{arrays}}) AS given ({", ".join(_GIVEN)}),
     LATERAL ({{source}}) AS hit (id, key, value, name, epoch, version, keys)
-    WINDOW page AS (PARTITION BY scan ORDER BY part, id {{order}})
+    WINDOW page AS (PARTITION BY wanted, scan ORDER BY part, id {{order}})
 ) AS hits WHERE place <= most AND bytes_before < room
 """
 
 
-def statement_for(scans: Sequence[Scan], version: int) -> tuple[str, dict[str, object]]:
-    """Return the statement that makes scans in this version of the schema, and its values. See `hits_of`."""
+def statement_for(groups: Sequence[Sequence[Scan]], version: int) -> tuple[str, dict[str, object]]:
+    """Return the statement that makes groups of scans in this version of the schema, and its values.
+
+    Its first column, `wanted`, is the position of the group. See `hits_of`.
+    """
     given: dict[tuple[_Source, bool], list[tuple[object, ...]]] = {}
-    for number, scan in enumerate(scans):
-        for part, bounds in enumerate(scan.ranges):
-            row = number, part, scan.limit, scan.room, int(scan.with_state), *bounds, scan.signatures, scan.lacking
-            given.setdefault((scan.source, scan.is_reversed), []).append(row)
+    for position, scans in enumerate(groups):
+        for number, scan in enumerate(scans):
+            for part, bounds in enumerate(scan.ranges):
+                row = number, part, scan.limit, scan.room, int(scan.with_state), *bounds, scan.signatures, scan.lacking
+                given.setdefault((scan.source, scan.is_reversed), []).append((position, *row))
     values: dict[str, object] = {
         f"{source}_{is_reversed}_{name}": column
         for (source, is_reversed), rows in given.items()
@@ -143,9 +147,9 @@ def _text(kinds: tuple[tuple[_Source, bool], ...], version: int) -> str:
     return " UNION ALL ".join(parts)
 
 
-def hits_of(rows: list[Any], scans: int) -> list[list[Hit]]:
-    """Return the hits of each scan, from the rows of its statement."""
-    hits: list[list[Hit]] = [[] for _ in range(scans)]
-    for number, _, *hit in sorted(rows):
-        hits[number].append(Hit(*hit))
+def hits_of(rows: list[Any], groups: Sequence[Sequence[Scan]]) -> list[list[list[Hit]]]:
+    """Return the hits of each scan of each group, from the rows of their statement."""
+    hits: list[list[list[Hit]]] = [[[] for _ in scans] for scans in groups]
+    for position, number, _, *hit in sorted(rows):
+        hits[position][number].append(Hit(*hit))
     return hits

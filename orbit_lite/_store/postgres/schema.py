@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final, Literal, NamedTuple, TypeAlias
@@ -20,6 +20,7 @@ from orbit_lite.errors import ConfigurationError, quote
 
 __all__ = [
     "ANSWERS",
+    "BODY_END",
     "CALLS",
     "CALLS_BY_NAME",
     "DROPPED",
@@ -36,8 +37,10 @@ __all__ = [
     "TRANSACTIONS",
     "UPGRADE",
     "VERSION",
+    "RecordRow",
     "Row",
     "Table",
+    "Verb",
     "Write",
     "Writes",
     "advance_call_numbers",
@@ -83,9 +86,10 @@ class Table:
     checked: tuple[str, ...] = ()
 
     def select(self, by: str = "id") -> str:
-        """Return the query for the rows whose column is among `:keys`. That column comes first, then the row."""
+        """Return the query for the rows whose column is among `:keys`. It comes first as `wanted`, then the row."""
         columns = ", ".join(self.columns)
-        return f"SELECT {by}, {columns} FROM $schema.{self.name} WHERE {by} = ANY(:keys::{self.columns[by]}[])"
+        is_wanted = f"{by} = ANY(:keys::{self.columns[by]}[])"
+        return f"SELECT {by} AS wanted, {columns} FROM $schema.{self.name} WHERE {is_wanted}"
 
 
 _RECORD: Final = {"id": _BYTES, "epoch": _NUMBER, "version": _NUMBER, "state": _BYTES}
@@ -121,6 +125,8 @@ CALLS: Final = Table(
     },
     ("id", "entry"),
 )
+#: All that an attempt changes in the `body` of a call follows the arguments, and has fewer bytes than this.
+BODY_END: Final = 4_000
 CALLS_BY_NAME: Final = Table("calls", {"name_id": _BYTES})
 #: These change only together with their actor's record, whose check covers them.
 ANSWERS: Final = Table("answers", TRANSACTIONS.columns)
@@ -150,8 +156,27 @@ LEFT JOIN pg_attribute ON attrelid = typrelid WHERE nspname = '{{}}' AND typname
 Row: TypeAlias = Sequence[Any]
 #: check: lock the rows, which must be as they were read. insert: the rows must be new. put: new or not.
 #: lack: no row may have these values in the table's first column.
-_Step: TypeAlias = tuple[Literal["check", "lack", "insert", "put", "delete"], Table]
+#: amend: like put, for a checked record that keeps its state, which is not sent.
+#: splice: like put, for a checked call. Its `body` replaces only the last BODY_END bytes of the stored body.
+Verb: TypeAlias = Literal["check", "lack", "insert", "put", "amend", "splice", "delete"]
+_Step: TypeAlias = tuple[Verb, Table]
 Writes: TypeAlias = dict[_Step, list[Row]]
+
+
+class RecordRow(NamedTuple):
+    """A row of `RECORDS`."""
+
+    #: The `key_of` the actor.
+    id: bytes
+    epoch: int = 0
+    #: 0 if the actor was only claimed.
+    version: int = 0
+    state: bytes | None = None
+    #: The actor, as text.
+    name: bytes = b""
+    #: Its index keys and its spaces, both packed.
+    keys: bytes = b""
+    spaces: bytes = b""
 
 
 class Write(NamedTuple):
@@ -300,7 +325,7 @@ def _entry_text(steps: tuple[_Step, ...]) -> str:
     accepted = (
         "INSERT INTO $schema.journals AS known SELECT :id::BYTEA, :number::BIGINT, :span::BIGINT, :reply::BYTEA"
         f" WHERE abs({NOW_MS} - :now_ms::BIGINT) < {MAX_SKEW_MS}{unchanged}"
-        f" {_replacing(JOURNALS)} WHERE known.number < excluded.number RETURNING 1"
+        f" {_replacing(JOURNALS.columns)} WHERE known.number < excluded.number RETURNING 1"
     )
     parts = [
         *(f"{name} AS ({_text('check', table)})" for name, table in checks),
@@ -312,6 +337,8 @@ def _entry_text(steps: tuple[_Step, ...]) -> str:
 
 def _text(verb: str, table: Table) -> str:
     names = {"check": table.checked, "lack": [*table.columns][:1], "delete": ("id",)}.get(verb, table.columns)
+    if verb == "amend":
+        names = [name for name in names if name != "state"]
     columns, target = ", ".join(names), f"$schema.{table.name}"
     arrays = ", ".join(f":{verb}_{table.name}_{name}::{table.columns[name]}[]" for name in names)
     given, if_accepted = f"unnest({arrays}) AS given ({columns})", "EXISTS (SELECT 1 FROM accepted)"
@@ -325,11 +352,14 @@ def _text(verb: str, table: Table) -> str:
         return f"SELECT 1 FROM {target} WHERE {columns} = ANY({arrays})"
     if verb == "delete":
         return f"DELETE FROM {target} WHERE id = ANY({arrays}) AND {if_accepted}"
-    insert = f"INSERT INTO {target} ({columns}) SELECT * FROM {given} WHERE {if_accepted}"
-    return insert if verb == "insert" else f"{insert} {_replacing(table)}"
+    values = "*"
+    if verb == "splice":
+        beginning = f"SELECT substring(body FOR length(body) - {BODY_END}) FROM {target} WHERE id = given.id"
+        values = ", ".join(f"({beginning}) || body" if name == "body" else name for name in names)
+    insert = f"INSERT INTO {target} ({columns}) SELECT {values} FROM {given} WHERE {if_accepted}"
+    return insert if verb == "insert" else f"{insert} {_replacing(names)}"
 
 
-def _replacing(table: Table) -> str:
-    return "ON CONFLICT (id) DO UPDATE SET " + ", ".join(
-        f"{name} = excluded.{name}" for name in list(table.columns)[1:]
-    )
+def _replacing(columns: Iterable[str]) -> str:
+    assignments = [f"{name} = excluded.{name}" for name in columns if name != "id"]
+    return f"ON CONFLICT (id) DO UPDATE SET {', '.join(assignments)}"

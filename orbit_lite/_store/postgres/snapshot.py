@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
+from itertools import chain, islice
 from typing import Any, Final
 
 from orbit_lite._store.answers import METHOD_OF
@@ -11,18 +13,19 @@ from orbit_lite._store.dump import Choice, Snapshot, StoredActor
 from orbit_lite._store.layers import StoredCall, StoredSpace
 from orbit_lite._store.postgres.connection import Connection
 from orbit_lite._store.postgres.keys import past
+from orbit_lite._store.postgres.replies import Reply, limited, reply_of
 from orbit_lite._store.postgres.schema import SAVED, identify
 from orbit_lite._store.rows import unpack_spaces
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model._actor_text import PLAIN, key_of
+from orbit_lite.model._rows import PAGE_ITEMS
 from orbit_proto.orbit import lite
 
-#: The first rows of a query, up to a few megabytes. The server knows a value's size without loading it.
-_PAGE: Final = """
-SELECT * FROM (
-    SELECT *, sum(octet_length({large})) OVER (ORDER BY {order}) - octet_length({large}) AS bytes_before
-    FROM ({query} ORDER BY {order} LIMIT 1000) AS found
-) AS page WHERE bytes_before < 2000000 ORDER BY {order}
+#: Spaces whose first rows one statement asks for, at most.
+_MOST_SPACES: Final = 256
+_FIRST_ROWS: Final = f"""
+SELECT place, id, value FROM unnest(:places::BIGINT[], :starts::BYTEA[], :ends::BYTEA[]) AS given (place, low, high),
+LATERAL (SELECT * FROM $schema.actor_rows WHERE id >= low AND id < high ORDER BY id LIMIT {PAGE_ITEMS}) AS found_rows
 """
 _ACTORS: Final = "SELECT id, name, version, state, spaces FROM {} WHERE id >= :start AND id < :end AND version > 0"
 _ROWS: Final = "SELECT id, value FROM $schema.actor_rows WHERE id >= :start AND id < :end"
@@ -60,38 +63,92 @@ class _PostgresSnapshot:
     def __init__(self, run: Callable[..., list[Any]], version: int) -> None:
         self._run = run
         self._actors = _ACTORS.format(SAVED[version])
+        #: By id, the spaces that `rows` will probably be asked for, in that order.
+        self._expected = OrderedDict[bytes, StoredSpace]()
+        #: By the id of their space, the rows that were read ahead.
+        self._first_rows: dict[bytes, Reply] = {}
+        self._spaces_at_once = _MOST_SPACES
 
     def order(self, actor: str) -> bytes:
         return key_of(actor)
 
     def actors(self, choice: Choice) -> Iterator[StoredActor]:
-        for _, name, version, state, spaces, _ in self._by_id(self._actors, "state", *_range(choice)):
-            yield StoredActor(name.decode(), version, state, unpack_spaces(spaces))
+        for page in self._pages(self._actors, "state", *_range(choice)):
+            actors = [
+                StoredActor(name.decode(), version, state, unpack_spaces(spaces))
+                for _, name, version, state, spaces in page
+            ]
+            self._expected.update((space.id, space) for actor in actors for _, space in sorted(actor.spaces.items()))
+            yield from actors
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]:
-        query, (start, end), number = _PAGE.format(query=_CALLS, large="body", order="actor_id, id"), _range(choice), 0
-        while rows := self._run(query, start=start, end=end, number=number):
-            yield from ((actor.decode(), lite.RecordedCall.FromString(body)) for _, _, actor, body, _ in rows)
+        start, end = _range(choice)
+        number = 0
+        while True:
+            rows, has_more = self._page(_CALLS, "actor_id, id", "body", start=start, end=end, number=number)
+            yield from ((actor.decode(), lite.RecordedCall.FromString(body)) for _, _, actor, body in rows)
+            if not has_more:
+                return
             start, number = rows[-1][:2]
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
-        for key, result, mark, _ in self._by_id(_ANSWERS, "result", b"", b"\xff"):
+        for key, result, mark in self._by_id(_ANSWERS, "result", b"", b"\xff"):
             if result and mark and len(key) <= PLAIN:  # a longer one has lost the end of its actor's name
                 names, _, size = key.decode().rpartition(" ")
                 yield names[-int(size) :], names[: -int(size) - 1], result.decode(), mark.decode()
 
     def outcomes(self) -> Iterator[tuple[str, str]]:
-        for key, result, _ in self._by_id(_OUTCOMES, "result", b"", b"\xff"):
+        for key, result in self._by_id(_OUTCOMES, "result", b"", b"\xff"):
             yield key.decode(errors="replace"), result.decode()
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]:
-        for row_id, value, _ in self._by_id(_ROWS, "value", space.id + space.floor, past(space.id)):
+        if space.id not in self._first_rows:
+            self._read_ahead(space)
+        first, has_more = self._first_rows.pop(space.id)
+        rest = self._by_id(_ROWS, "value", first[-1][0] + b"\0", past(space.id)) if has_more else ()
+        for row_id, value in chain(first, rest):
             yield row_id[len(space.id) :], value
 
+    def _read_ahead(self, wanted: StoredSpace) -> None:
+        """Read the first rows of a space, and those of the next spaces as far as they fit into the reply."""
+        while wanted.id in self._expected:
+            self._expected.popitem(last=False)
+        spaces = [wanted, *islice(self._expected.values(), self._spaces_at_once - 1)]
+        rows, is_cut = reply_of(
+            self._run(
+                limited(_FIRST_ROWS, "place, id", "value"),
+                places=list(range(len(spaces))),
+                starts=[space.id + space.floor for space in spaces],
+                ends=[past(space.id) for space in spaces],
+            )
+        )
+        if is_cut:
+            del spaces[rows[-1][0] + 1 :]
+        # The server also scans the spaces that do not fit.
+        self._spaces_at_once = min(2 * (len(spaces) if is_cut else self._spaces_at_once), _MOST_SPACES)
+        pages: list[list[Any]] = [[] for _ in spaces]
+        for place, *row in rows:
+            pages[place].append(row)
+        self._first_rows = {
+            space.id: Reply(page, is_cut=len(page) == PAGE_ITEMS or (is_cut and page is pages[-1]))
+            for space, page in zip(spaces, pages, strict=True)
+        }
+
     def _by_id(self, query: str, large: str, start: bytes, end: bytes) -> Iterator[Any]:
-        while rows := self._run(_PAGE.format(query=query, large=large, order="id"), start=start, end=end):
-            yield from rows
+        return chain.from_iterable(self._pages(query, large, start, end))
+
+    def _pages(self, query: str, large: str, start: bytes, end: bytes) -> Iterator[list[Any]]:
+        while True:
+            rows, has_more = self._page(query, "id", large, start=start, end=end)
+            yield rows
+            if not has_more:
+                return
             start = rows[-1][0] + b"\0"
+
+    def _page(self, query: str, order: str, large: str, **values: object) -> Reply:
+        statement = limited(f"{query} ORDER BY {order} LIMIT {PAGE_ITEMS}", order, large)
+        rows, is_cut = reply_of(self._run(statement, **values))
+        return Reply(rows, is_cut or len(rows) == PAGE_ITEMS)
 
 
 def _range(choice: Choice) -> tuple[bytes, bytes]:

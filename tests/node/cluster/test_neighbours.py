@@ -20,7 +20,7 @@ from orbit_lite.model.shards import shard_id
 from orbit_lite.node.cluster.database import _CREATE
 from tests import needs
 from tests.node.cluster.test_etcd import ready, until
-from tests.store.postgres.faults import link_to
+from tests.store.postgres.faults import Link
 from tests.store.postgres.test_neighbours import role_for
 
 pytestmark = pytest.mark.slow
@@ -156,7 +156,7 @@ async def test_a_node_without_a_connection_for_writing_joins_only_once_it_has_on
 
 @pytest.mark.parametrize("kind", ["postgres", "raft"])
 async def test_a_node_gives_up_its_actors_only_if_another_one_can_save_them(start, database_url, tmp_path, kind):
-    async with link_to(database_url) as first_link, link_to(database_url) as second_link:
+    async with Link(database_url) as first_link, Link(database_url) as second_link:
         if kind == "postgres":
             first = await start(database_url, state=first_link.url)
             second = await start(database_url, state=second_link.url)

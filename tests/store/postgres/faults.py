@@ -3,73 +3,41 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import Callable
 from urllib.parse import urlsplit
 
 import pytest
 
+from orbit_lite.testing._relay import Relay
 
-class Link:
-    """One node's way to the database. url: the node's `state`. executed: the statements that it has carried."""
 
-    def __init__(self, port: int) -> None:
-        self.url = ""
+class Link(Relay):
+    """One node's way to the database."""
+
+    def __init__(self, database_url: str) -> None:
+        super().__init__(urlsplit(database_url).port)
+        self._database_url = database_url
+        #: The statements that it has carried.
         self.executed = 0
-        self._port = port
-        self._is_cut = False
-        self._flows = asyncio.Event()
-        self._flows.set()
-        self.tasks: set[asyncio.Task[None]] = set()
+        #: The bytes of each reply, if only one connection is used at a time. Each reply is a round trip.
+        self.replies: list[int] = []
+        self._reply = 0
+        self.to_server.watch = self._note_request
+        self.to_client.watch = self._note_reply
 
-    def cut(self) -> None:
-        """Break all connections, and refuse new ones."""
-        self._is_cut = True
-        for task in self.tasks:
-            task.cancel()
+    @property
+    def url(self) -> str:
+        """The node's `state`."""
+        return self._database_url.replace(f":{self.target}/", f":{self.port}/")
 
-    def freeze(self) -> None:
-        """Keep the connections, and carry nothing."""
-        self._flows.clear()
+    def _note_request(self, data: bytes) -> None:
+        self.executed += data.count(b"E\0\0\0\x09\0\0\0\0\0")  # the message Execute
 
-    def mend(self) -> None:
-        self._is_cut = False
-        self._flows.set()
-
-    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if self._is_cut:
-            writer.close()
-            return
-        task = asyncio.create_task(self._serve(reader, writer))
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
-        task.add_done_callback(lambda _: writer.close())
-
-    async def _serve(self, from_node: asyncio.StreamReader, to_node: asyncio.StreamWriter) -> None:
-        with suppress(OSError):
-            from_server, to_server = await asyncio.open_connection("127.0.0.1", self._port)
-            with closing(to_server):
-                await asyncio.gather(self._carry(from_node, to_server), self._carry(from_server, to_node))
-
-    async def _carry(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer), suppress(OSError):
-            while data := await reader.read(1 << 16):
-                await self._flows.wait()
-                self.executed += data.count(b"E\0\0\0\x09\0\0\0\0\0")  # the message Execute
-                writer.write(data)
-
-
-@asynccontextmanager
-async def link_to(database_url: str) -> AsyncIterator[Link]:
-    port = urlsplit(database_url).port
-    link = Link(port)
-    with closing(await asyncio.start_server(link.accept, "127.0.0.1")) as server:
-        link.url = database_url.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/")
-        try:
-            yield link
-        finally:
-            link.cut()
-            await asyncio.gather(*link.tasks, return_exceptions=True)
+    def _note_reply(self, data: bytes) -> None:
+        self._reply += len(data)
+        if data[-6:-1] == b"Z\0\0\0\x05":  # the message ReadyForQuery
+            self.replies.append(self._reply)
+            self._reply = 0
 
 
 def hurry(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference
 from orbit_lite.testing.postgres import LocalPostgres
-from tests.store.postgres.faults import Link, hurry, link_to, until
+from tests.store.postgres.faults import Link, hurry, until
 
 
 @dataclass
@@ -47,7 +47,7 @@ def _new_world(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 async def link(database_url: str) -> AsyncIterator[Link]:
-    async with link_to(database_url) as link:
+    async with Link(database_url) as link:
         yield link
 
 
@@ -158,7 +158,7 @@ def node_with(state: str, **settings: object) -> OrbitNode:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", [pytest.param("cut", marks=pytest.mark.crash), "freeze"])
+@pytest.mark.parametrize("fault", [pytest.param("cut", marks=pytest.mark.crash), "stall"])
 async def test_no_kind_of_step_fails_for_an_outage(link: Link, fault: str) -> None:
     kinds = ["outside", "transaction", "call", "method", "row", "query"]
     async with node_with(link.url) as node:
@@ -175,7 +175,7 @@ async def test_no_kind_of_step_fails_for_an_outage(link: Link, fault: str) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["cut", pytest.param("freeze", marks=pytest.mark.crash)])
+@pytest.mark.parametrize("fault", ["cut", pytest.param("stall", marks=pytest.mark.crash)])
 async def test_a_step_outlasts_the_outage_of_another_node(
     link: Link, database_url: str, tmp_path: Path, fault: str
 ) -> None:
@@ -221,7 +221,7 @@ async def test_an_outage_uses_up_no_attempt_of_a_scheduled_call(link: Link, monk
         await node.actor(Till, "later").add(1)
         await node.actor(Sale, "a").remind()
         await until(lambda: world.events["later"])
-        link.freeze()
+        link.stall()
         world.may_go_on = True
         await until(lambda: world.events["booked"])
         world.may_go_on = False

@@ -16,7 +16,7 @@ import pytest
 from orbit_lite import ActorContext, OrbitNode, Queue, WorkflowCancelled, actor, workflow
 from orbit_lite.errors import CommitRefused
 from orbit_lite.testing.postgres import LocalPostgres
-from tests.store.postgres.faults import hurry, link_to, until
+from tests.store.postgres.faults import Link, hurry, until
 from tests.store.postgres.test_pooler import pooling
 
 begun: Counter[str] = Counter()
@@ -233,7 +233,7 @@ async def test_a_node_that_drains_ends_its_step_and_hands_its_other_work_over(da
 async def test_the_work_of_a_silent_node_is_taken_up_once_and_without_a_warning(
     database_url: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    async with link_to(database_url) as link, node_with(link.url) as old:
+    async with Link(database_url) as link, node_with(link.url) as old:
         run = await old.launch(old.actor(Errand, "a").outside, "a")
         await until(lambda: begun)
         link.cut()
@@ -266,7 +266,7 @@ async def test_members_are_no_strangers(
 async def test_an_idle_node_sends_one_statement_for_each_probe(
     database_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with link_to(database_url) as link, node_with(link.url) as node:
+    async with Link(database_url) as link, node_with(link.url) as node:
         upkeep = node._wiring.storage._upkeep
         look = upkeep.look
         executed = []
