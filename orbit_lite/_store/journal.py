@@ -302,10 +302,10 @@ class Journal:
     async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
         return [call_from_proto(call) for _, call in await self._store.read(lambda state: state.calls_at(at, limit))]
 
-    async def _type_after(self, addressable_type: str) -> str:
+    async def _types_after(self, addressable_type: str, actors: int) -> Sequence[str]:
         start = f"{addressable_type};" if addressable_type else ""  # ";" follows ":"
-        names = await self._store.read(lambda state: state.names(start, chr(0x10FFFF), 1))
-        return names[0].partition(":")[0] if names else ""
+        names = await self._store.read(lambda state: state.names(start, chr(0x10FFFF), actors))
+        return list(dict.fromkeys(name.partition(":")[0] for name in names))
 
     def samples(self) -> Iterator[Sample]:
         """Yield the counts of this node's commits and claims."""

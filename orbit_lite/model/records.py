@@ -334,8 +334,8 @@ class Records(Protocol):
         """
         ...
 
-    async def _type_after(self, addressable_type: str) -> str:
-        """Return the next type that has a saved actor: the first one after "", and "" after the last one."""
+    async def _types_after(self, addressable_type: str, actors: int) -> Sequence[str]:
+        """Return the types of so many saved actors that follow a type, in order. All types follow the empty name."""
         ...
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:

@@ -26,8 +26,12 @@ from orbit_lite.errors import ClusterError, InvocationFailed, OrbitError, Overlo
 from orbit_lite.model._limits import LARGEST_IN_FLIGHT, LARGEST_ROWS, LONGEST_ROW_KEY, rows_problem
 from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, SpaceChange
 
-#: Rows in the first page of a scan without a limit. Each further page is four times as long.
+#: Rows in the first page of a scan without a limit, whose loop may end early.
 _FIRST_PAGE: Final = 32
+#: Each further page is so many times as long, since each may cost a round trip to a database.
+_GROWTH: Final = 32
+#: The same for a scan with a limit, whose first page lacks only the rows that the turn has deleted.
+_GROWTH_WITH_LIMIT: Final = 4
 #: A store in memory never waits, so other tasks get their turn after this many reads.
 _READS_IN_A_ROW: Final = 32
 #: Above all keys.
@@ -190,7 +194,8 @@ class Access:
             if data is None:
                 size = min(size, PAGE_ITEMS)
                 page = await self._read(ScanRows, low, None if high == _TOP else high, size, is_reversed)
-                stored, size = list(reversed(page.rows)), 4 * size
+                stored = list(reversed(page.rows))
+                size *= _GROWTH if limit is None else _GROWTH_WITH_LIMIT
             else:
                 start, end = (start, key) if is_reversed else (key + b"\0", end)
                 limit, writes = limit and limit - 1, loops[loop]

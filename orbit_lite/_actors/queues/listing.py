@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
@@ -47,8 +48,9 @@ async def _first_saved(records: Records, queue: str, *keys: str) -> bytes | None
 async def list_queues(records: Records, declared: Mapping[str, Queue]) -> list[dict[str, Any]]:
     """Return the fields of the message `RunQueue` for each queue that is saved or declared, ordered by name."""
     queues = dict.fromkeys(declared, _SavedQueue(Summary(), 0))
-    async for actor in _queue_actors(records):
-        queues[str(actor.key.value)] = await _read_queue(records, actor)
+    actors = [actor async for actor in _queue_actors(records)]
+    saved = await asyncio.gather(*(_read_queue(records, actor) for actor in actors))  # they share their round trips
+    queues.update(zip((str(actor.key.value) for actor in actors), saved, strict=True))
     listing = []
     for name in sorted(queues):
         summary, oldest_wait_ms = queues[name]

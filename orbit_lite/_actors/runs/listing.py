@@ -2,6 +2,8 @@
 
 Runs are rows of their actors, so a listing walks the saved actors, and each page does a bounded part of that. A listing
 of only failed or paused runs follows their `marks` instead. Both ways have the same order and the same cursors.
+
+Several actors are read at once, since concurrent reads share their round trips to a database.
 """
 
 from __future__ import annotations
@@ -11,8 +13,7 @@ import json
 import logging
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
@@ -25,13 +26,15 @@ from orbit_lite._actors.runs.states import ENDED, RunState
 from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, Records
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text, key_of
-from orbit_lite.model._rows import ActorPage, GetActors, GetRows, RowPage, ScanActors, ScanRows
+from orbit_lite.model._rows import ActorPage, GetActors, GetRows, RowPage, SavedActor, ScanActors, ScanRows
 
 _log = logging.getLogger("orbit_lite.actors")
 
 _STATUSES: Final = frozenset(map(str, RunState))
 #: The most runs in an answer, and actors in one read.
 _PAGE = 100
+#: Actors whose runs are read at once, and types whose actors are.
+_AT_ONCE: Final = 50
 #: Reads after which a listing answers with what it has.
 _READS = 100
 #: Scheduled calls of one time that a page sorts. With more of them, it walks the actors.
@@ -61,6 +64,19 @@ class _Read(NamedTuple):
 
     runs: Sequence[RunRow]
     following: _Position
+
+
+class _Source(NamedTuple):
+    """An actor that may have wanted runs.
+
+    Attributes:
+        size: about how many runs it has.
+        read: takes a key. Returns some runs from there on, and the key from which more follow.
+    """
+
+    start: _Position
+    size: int
+    read: Callable[[bytes], Coroutine[Any, Any, tuple[Sequence[RunRow], bytes]]]
 
 
 class RunLister:
@@ -204,6 +220,32 @@ async def _page_of(source: AsyncIterator[_Read], asked: FindRuns, wanted: Collec
     return (listed, ""), reads
 
 
+async def _read_all(sources: Iterable[_Source]) -> AsyncIterator[_Read]:
+    """Yield the runs of these actors, in order."""
+    for batch in _batches(sources):
+        first_reads = await asyncio.gather(*(source.read(source.start.key) for source in batch))
+        for source, first_read in zip(batch, first_reads, strict=True):
+            runs, key = first_read
+            yield _Read(runs, _Position(source.start.actor, key))
+            while key != _END:
+                runs, key = await source.read(key)
+                yield _Read(runs, _Position(source.start.actor, key))
+
+
+def _batches(sources: Iterable[_Source]) -> Iterator[list[_Source]]:
+    """Yield actors whose runs fill no more than about a page together."""
+    batch = []
+    size = 0
+    for source in sources:
+        batch.append(source)
+        size += source.size
+        if size >= _PAGE or len(batch) == _AT_ONCE:
+            yield batch
+            batch = []
+            size = 0
+    yield batch
+
+
 def _cursor(position: _Position) -> str:
     return urlsafe_b64encode(json.dumps([actor_to_text(position.actor), position.key.hex()]).encode()).decode()
 
@@ -230,14 +272,16 @@ async def _order_of_actors(records: Records) -> Callable[[AddressableReference],
     return lambda actor: encode(actor_to_text(actor))
 
 
-async def _read_marked(
-    records: Records, marked: Sequence[tuple[AddressableReference, list[bytes]]]
-) -> AsyncIterator[_Read]:
-    for actor, keys in marked:
-        while keys:
-            page = await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=keys[:_PAGE]))
-            del keys[: len(page.rows) or len(keys)]  # a deleted actor has no rows
-            yield _Read(_runs_in(page), _Position(actor, keys[0] if keys else _END))
+def _read_marked(records: Records, marked: Sequence[tuple[AddressableReference, list[bytes]]]) -> AsyncIterator[_Read]:
+    async def read(actor: AddressableReference, keys: list[bytes], start: bytes) -> tuple[Sequence[RunRow], bytes]:
+        left = keys[keys.index(start) :]
+        page = await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=left[:_PAGE]))
+        has_more = 0 < len(page.rows) < len(left)  # a deleted actor has no rows
+        return _runs_in(page), left[len(page.rows)] if has_more else _END
+
+    return _read_all(
+        _Source(_Position(actor, keys[0]), len(keys), partial(read, actor, keys)) for actor, keys in marked if keys
+    )
 
 
 # ---------------------------------------------------------------- walking the actors
@@ -248,62 +292,74 @@ async def _walk(
 ) -> AsyncIterator[_Read]:
     """Yield all runs that may be wanted, one read at a time."""
     space = RUNS if any(status in ENDED for status in wanted) else OPEN
-    async for actor, first in _candidates(records, asked, space, start):
-        if first == _END:
-            yield _Read((), _Position(actor, _END))
-        key = first
-        while key != _END:
-            runs, key = await _runs_of(records, actor, space, key, asked.run_id)
-            yield _Read(runs, _Position(actor, key))
 
+    def source(position: _Position, size: int = _PAGE, epoch: int = 0) -> _Source:
+        read = partial(_runs_of, records, position.actor, epoch=epoch, space=space, run_id=asked.run_id)
+        return _Source(position, size, read)
 
-async def _candidates(
-    records: Records, asked: FindRuns, space: str, start: _Position | None
-) -> AsyncIterator[_Position]:
-    """Yield the actors that may have rows in a space. Each read also yields the position after it."""
     if asked.actor is not None:
-        yield _Position(asked.actor, b"" if start is None else start.key)
+        start = _Position(asked.actor, b"" if start is None else start.key)
+    if start is not None and start.key != _END:
+        async for read in _read_all([source(start)]):
+            yield read
+    if asked.actor is not None:
         return
-    last = None
-    if start is None:
-        actor_type = asked.actor_type or await records._type_after("")  # noqa: SLF001  # as `_calls_at`
-    else:
-        last = start.actor
-        actor_type = last.addressable_type
-        if start.key != _END:
-            yield start
-    keys = [asked.run_id.encode()] if asked.run_id else []
-    while actor_type:
-        [page] = cast("list[ActorPage]", await records.read([ScanActors(actor_type, after=last, limit=_PAGE)]))
-        actors = [saved.actor for saved in page.actors]
-        with suppress(CommitRefused):  # one was activated meanwhile, so each is read by itself
-            answers = await records.read([GetRows(saved.actor, saved.epoch, space, keys) for saved in page.actors])
-            actors = [actor for actor, answer in zip(actors, answers, strict=True) if _has_rows(cast(RowPage, answer))]
-        for actor in actors:
-            yield _Position(actor, b"")
-        if page.actors:
-            last = page.actors[-1].actor
-            yield _Position(last, _END)
-        if not page.has_more:
-            actor_type = "" if asked.actor_type else await records._type_after(actor_type)  # noqa: SLF001
-            last = None
+    async for actors in _actor_pages(records, asked.actor_type, None if start is None else start.actor):
+        sizes = zip(actors, await _count_runs(records, actors, space, asked.run_id), strict=True)
+        sources = [source(_Position(saved.actor, b""), size, saved.epoch) for saved, size in sizes if size]
+        async for read in _read_all(sources):
+            yield read
+        yield _Read((), _Position(actors[-1].actor, _END))
 
 
-def _has_rows(page: RowPage) -> bool:
-    """Return whether a space is not empty, and has the rows for which it was asked."""
-    return page.count != 0 and all(data is not None for _, data in page.rows)
+async def _actor_pages(
+    records: Records, only_type: str, last: AddressableReference | None
+) -> AsyncIterator[list[SavedActor]]:
+    """Yield the saved actors after `last`, of one type or of all. Types with few actors share a page."""
+    types_after = records._types_after  # noqa: SLF001  # as `_calls_at`
+    first_type = only_type if last is None else last.addressable_type
+    types = [first_type] if first_type else [*await types_after("", _PAGE)]
+    while types:
+        scans = [ScanActors(name, after=last, limit=_PAGE) for name in types[: _AT_ONCE if last is None else 1]]
+        answers = await asyncio.gather(*(records.read([scan]) for scan in scans))
+        actors: list[SavedActor] = []
+        last = None
+        for [page] in cast("list[list[ActorPage]]", answers):
+            actors += page.actors
+            if page.has_more:
+                last = actors[-1].actor
+                break
+            del types[0]
+        if actors:
+            yield actors
+        if not types and not only_type:
+            types = [*await types_after(scans[-1].actor_type, _PAGE)]
+
+
+async def _count_runs(records: Records, actors: Sequence[SavedActor], space: str, run_id: str) -> list[int]:
+    """Return how many rows each actor has in a space: of all runs, or of the run of an id."""
+    question = partial(GetRows, space=space, keys=[run_id.encode()] if run_id else [])
+    try:
+        pages = cast("list[RowPage]", await records.read([question(saved.actor, saved.epoch) for saved in actors]))
+    except CommitRefused:  # an actor was activated meanwhile
+        pages = await asyncio.gather(*(latest_rows(records, saved.actor, question, saved.epoch) for saved in actors))
+    if run_id:
+        return [sum(data is not None for _, data in page.rows) for page in pages]
+    return [_PAGE if page.count is None else page.count for page in pages]
 
 
 async def _runs_of(
-    records: Records, actor: AddressableReference, space: str, start: bytes, run_id: str
+    records: Records, actor: AddressableReference, start: bytes, *, epoch: int, space: str, run_id: str
 ) -> tuple[Sequence[RunRow], bytes]:
     """Return some runs of an actor, or that of an id, and the key from which more follow."""
     end = None
     if run_id:
         start = max(start, run_id.encode())
         end = run_id.encode() + b"\0"
-    page = await latest_rows(records, actor, partial(ScanRows, space=space, start=start, end=end, limit=_PAGE))
+    page = await latest_rows(records, actor, partial(ScanRows, space=space, start=start, end=end, limit=_PAGE), epoch)
     has_more = page.has_more
     if space == OPEN and page.rows:
-        page = await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=[key for key, _ in page.rows]))
+        page = await latest_rows(
+            records, actor, partial(GetRows, space=RUNS, keys=[key for key, _ in page.rows]), epoch
+        )
     return _runs_in(page), page.rows[-1][0] + b"\0" if page.rows and (has_more or page.has_more) else _END

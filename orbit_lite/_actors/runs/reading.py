@@ -22,9 +22,17 @@ _ATTEMPTS = 10
 
 
 async def latest_rows(
-    records: Records, actor: AddressableReference, question: Callable[..., GetRows | ScanRows]
+    records: Records, actor: AddressableReference, question: Callable[..., GetRows | ScanRows], epoch: int = 0
 ) -> RowPage:
-    """Return rows of an actor's latest activation. question: takes the actor and its epoch. Raises OrbitError."""
+    """Return rows of an actor's latest activation. Raises OrbitError.
+
+    Args:
+        question: takes the actor and its epoch.
+        epoch: the epoch that the actor probably has, which saves a read.
+    """
+    if epoch:
+        with suppress(CommitRefused):
+            return cast(RowPage, (await records.read([question(actor, epoch)]))[0])
     for _ in range(_ATTEMPTS):
         [saved] = cast(ActorPage, (await records.read([GetActors([actor])]))[0]).actors
         if not saved.version:

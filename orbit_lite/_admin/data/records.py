@@ -20,6 +20,7 @@ from orbit_lite._store.rules import Record, RecordsState
 from orbit_lite.converters.records import actor_from_text, actor_to_text, call_from_proto
 from orbit_lite.errors import ClusterError, quote
 from orbit_lite.model import AddressableReference, Change, ChangeSet, RecordedCall, Resolution, StringKey
+from orbit_lite.model._rows import PAGE_ITEMS
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN_DUE, SCHEDULE_DUE
 from orbit_lite.telemetry import Sample
@@ -60,8 +61,8 @@ class RecordsAdministration:
     async def _types(self) -> list[str]:
         """Return the users' types that have saved actors, sorted."""
         types = [""]
-        while name := await self._journal._type_after(types[-1]):
-            types.append(name)
+        while names := await self._journal._types_after(types[-1], PAGE_ITEMS):
+            types += names
         return sorted({*types[1:]} - OWN_TYPES)
 
     async def _spaces(self, actor: AddressableReference) -> Mapping[str, StoredSpace]:

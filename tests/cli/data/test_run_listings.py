@@ -118,7 +118,7 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     class Counting:
         def __init__(self, journal: Journal) -> None:
             self._journal = journal
-            self._type_after = journal._type_after
+            self._types_after = journal._types_after
 
         async def read(self, questions: Any) -> Any:
             pages = await self._journal.read(questions)
