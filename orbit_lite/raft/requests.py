@@ -158,10 +158,8 @@ class Requests:
                 if isinstance(error, Overdue):
                     late = f"entry {index} of term {proposal.term} was not committed in time"
                     raise ProposalLost(late, retryable=False) from error
-            elif isinstance(error, Overdue | TimeoutError):
+            elif isinstance(error, Overdue):
                 raise ProposalLost(f"{leader} did not say in time whether it took the proposal") from error
-            elif isinstance(error, OrbitError) and error.executed is Executed.MAYBE:
-                raise ProposalLost(f"{leader} did not say whether it took the proposal: {error}") from error
             raise
         finally:
             proposals.deadlines.remove(proposal)

@@ -9,7 +9,7 @@ from orbit_lite.raft.core.state import KeptEntries, RaftState
 
 __all__ = ["appended", "farewell", "heartbeat", "installed", "replicate", "unreached"]
 
-#: Most AppendEntries in flight with entries from the disk. Heartbeats wait behind them.
+#: Most AppendEntries in flight with entries from the disk. On a user's transport, heartbeats may wait behind them.
 _MAX_KEPT_APPENDS = 4
 
 
@@ -111,6 +111,8 @@ def appended(
             hint = log.last_with_term_up_to(request.prev_log_term - 1, prev_log_index - 1)
         progress.reject(prev_log_index, hint)
         return False
+    if not request.entries and progress.state is ProgressState.PROBE and raft.is_carrying(progress.node_id):
+        return False  # a heartbeat has overtaken the probe, whose entries must not be sent again
     index = prev_log_index + len(request.entries)
     is_news = progress.acknowledge(index)
     if is_news and index < log.base_index:
@@ -147,6 +149,8 @@ def installed(
 
 def unreached(raft: RaftState, progress: Progress, request: AppendEntriesRequest | InstallSnapshotRequest) -> None:
     """Note that a request did not reach the follower, or that its answer is overdue."""
+    if raft.is_carrying(progress.node_id):
+        return  # perhaps it was resent already; the answers to what is on its way show what the follower lacks
     if isinstance(request, AppendEntriesRequest):
         if request.entries:
             progress.failed(request.prev_log_index + len(request.entries), raft.now)

@@ -1,0 +1,67 @@
+"""Time limits that count silence, not duration: on a slow link, a large message takes as long as it needs.
+
+A server confirms a long request while it arrives. So a connection that receives nothing carries nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
+from typing import TypeVar
+
+from orbit_lite.background import create_task
+from orbit_lite.errors import Executed, OrbitError, TimeoutError
+from orbit_lite.rpc.link.connection import Connection
+
+R = TypeVar("R")
+
+#: Seconds between two signs that a long reply is still arriving.
+_SIGN = 5.0
+
+
+async def unless_silent(answer: Awaitable[R], connection: Connection, timeout: float) -> R:
+    """Return the answer. Raises TimeoutError once its connection has received nothing for `timeout` seconds."""
+    loop = connection.loop
+
+    def look() -> None:
+        nonlocal timer
+        due = connection.last_received + timeout
+        if due > loop.time():
+            timer = loop.call_at(due, look)
+        else:
+            limit.reschedule(due)
+
+    timer = loop.call_later(timeout, look)
+    try:
+        async with asyncio.timeout(None) as limit:
+            return await answer
+    except OrbitError:
+        raise
+    except asyncio.TimeoutError as error:  # noqa: UP041  # the plain name is that of our own error
+        raise TimeoutError(f"{connection.peer} did not answer in {timeout:g} s", executed=Executed.MAYBE) from error
+    finally:
+        timer.cancel()
+
+
+async def with_signs(replies: AsyncIterator[R], connection: Connection, sign: R) -> AsyncGenerator[R, None]:
+    """Yield the replies of a connection's only call. While the bytes of a reply arrive, yield `sign` now and then."""
+
+    async def receive() -> R | None:
+        return await anext(replies, None)
+
+    while True:
+        moved = connection.backlog.moved
+        receiving = create_task(receive())
+        try:
+            while not receiving.done():
+                await asyncio.wait([receiving], timeout=_SIGN)
+                if not receiving.done() and connection.backlog.moved > moved:
+                    moved = connection.backlog.moved
+                    yield sign
+        finally:
+            receiving.cancel()  # no effect once it is done
+            await asyncio.gather(receiving, return_exceptions=True)
+        reply = receiving.result()
+        if reply is None:
+            return
+        yield reply
