@@ -159,16 +159,20 @@ class LocalEtcd:
             self._held[purpose, member] = reserve()
         return self._held[purpose, member].port
 
+    def _advertised_port(self, member: int) -> int:
+        """Return the port at which the others reach a member. A benchmark puts a relay there."""
+        return self._port("peer", member)
+
     def _spawn(self, member: int) -> None:
         name = f"etcd-{member}"
-        peers = {f"etcd-{each}": f"http://{HOST}:{self._port('peer', each)}" for each in self._members}
+        peers = {f"etcd-{each}": f"http://{HOST}:{self._advertised_port(each)}" for each in self._members}
         clients = self.endpoints[member] + (f",https://{HOST}:{self._port('tls', member)}" if self._tls else "")
         command = [
             *self._command,
             f"--name={name}",
             f"--data-dir={self._folder / name}",
             f"--initial-cluster={','.join(map('='.join, peers.items()))}",
-            f"--listen-peer-urls={peers[name]}",
+            f"--listen-peer-urls=http://{HOST}:{self._port('peer', member)}",
             f"--initial-advertise-peer-urls={peers[name]}",
             f"--listen-client-urls={clients}",
             f"--advertise-client-urls={clients}",

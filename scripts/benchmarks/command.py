@@ -31,6 +31,7 @@ from benchmarks.actors.tasks import tasks
 from benchmarks.actors.workflows import runs, workflows
 from benchmarks.cluster.containers import containers
 from benchmarks.cluster.directory import directory
+from benchmarks.cluster.distance import distance
 from benchmarks.cluster.etcd import etcd
 from benchmarks.cluster.failover import CASES, failover
 from benchmarks.cluster.join import join
@@ -76,6 +77,7 @@ SCENARIOS = {
     "first-reply": first_reply,
     "layers": layers,
     "raft": raft,
+    "distance": distance,
     "etcd": etcd,
     "directory": directory,
     "actors": actors,

@@ -79,6 +79,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("p50_us", "p50 µs", 0),
         ("p99_us", "p99 µs", 0),
     ),
+    "distance": (("s", "seconds", 2), ("bytes", "bytes ÷ payload", 3), ("elections", "elections", 0)),
     "etcd": (("client_us", "client CPU µs", 1), ("calls_per_s", "per second", 0)),
     "directory": (
         ("leases", "leases", 2),
@@ -154,6 +155,7 @@ PEER = {
     "codec": "protobuf upb",
     "drop-in": "grpcio",
     "raft": "etcd",
+    "distance": "etcd",
     "etcd": "python-etcd3",
     "actors": "ray",
     "idle": "the other installation",

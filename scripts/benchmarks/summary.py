@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, steps, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
-from benchmarks.cluster import containers, etcd, failover, raft
+from benchmarks.cluster import containers, distance, etcd, failover, raft
 from benchmarks.network import balancing, costs, drop_in, first_reply, memory, stream, telemetry, tls, unary
 from benchmarks.network import table as echo_table
 from benchmarks.operations import following
@@ -168,6 +168,11 @@ TABLES = {
     "raft": (
         Figure("puts/s, 64 in flight", "raft", raft.case(64), peers=(raft.ETCD,)),
         Figure("puts/s, 1 in flight", "raft", raft.case(1), peers=(raft.ETCD,)),
+    ),
+    "distance": tuple(
+        Figure(f"{case}: {heading}", distance.SCENARIO, case, metric, (raft.ETCD,))
+        for case in distance.CASES
+        for metric, heading in distance.METRICS.items()
     ),
     "etcd": (
         Figure("CPU per put, 64 in flight, µs", "etcd", "put, 64 in flight", "client_us", (etcd.PEER,)),

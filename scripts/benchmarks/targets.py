@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import chain
 
 from benchmarks.actors import actors, burst, commit, durable, live, queues, rows, shards, steps, tasks, workflows
-from benchmarks.cluster import containers, failover, join
+from benchmarks.cluster import containers, distance, failover, join
 from benchmarks.network import balancing, costs, drop_in, first_reply, slow_streams, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
@@ -190,6 +190,14 @@ def _join_targets() -> Iterator[Target]:
     yield Target("extra disk for that copy, against the store: receiver", receiver, 1.2, 1, more=False)
 
 
+def _distance_targets() -> Iterator[Target]:
+    name = distance.SCENARIO
+    for case in distance.CASES:
+        yield Target(f"{case}: time, against etcd", times(name, case, "s", theirs="etcd"), 1.25, 0.8, more=False)
+        yield Target(f"{case}: bytes, against the payload", value(name, case, "bytes"), 1.25, 1.05, more=False)
+        yield Target(f"{case}: elections", value(name, case, "elections"), 0, 0, more=False, unit="elections")
+
+
 def _live_targets() -> Iterator[Target]:
     yield Target(live.WAY, value(live.SCENARIO, live.WAY, "figure"), 1.5, 1.1, more=False)
     for case in live.DELIVERIES.values():
@@ -280,7 +288,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from durable_targets()
     yield from _row_targets()
     yield from _live_targets()
-    yield from chain(_data_targets(), _join_targets())
+    yield from chain(_data_targets(), _join_targets(), _distance_targets())
     yield from _workflow_targets()
     yield from _shard_targets()
     yield from chain(_balancing_targets(), _stream_targets())
