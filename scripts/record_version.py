@@ -2,12 +2,14 @@
 """Record what a released commit writes, in tests/release/earlier/COMMIT: `python scripts/record_version.py [COMMIT]`.
 
 The default is the last of `RELEASES`. Its own code runs, from git's history. This needs openssl, PostgreSQL and etcd.
+The variable DJANGO_PYTHON names a Python with Django 6 and our dependencies, if the running Python lacks Django 6.
 
 files.tar.xz   data directories, backups, certificates and a cluster file: see releases/writing.py
 postgres.sql   a dump of the schema with the state of actors
 shop.tar.xz    collections, indexes, events, runs, queues and schedules: in data directories, backups, an export and a
                schema's dump
 cluster.tar.xz the same in the dump of a cluster on PostgreSQL alone, with its directory
+jobs.tar.xz    runs of jobs and of Django's tasks, and the shared secret of replicas
 etcd.json      the keys of the directory in etcd
 messages.json  an example of every message
 """
@@ -15,6 +17,7 @@ messages.json  an example of every message
 from __future__ import annotations
 
 import asyncio
+import os
 import subprocess
 import sys
 import tarfile
@@ -28,11 +31,12 @@ from releases import EARLIER, RELEASES, environment, python, unpack
 SCHEMA = "orbit_recorded"
 
 
-def run(code: Path | None, folder: Path, module: str, *arguments: str) -> str:
+def run(code: Path | None, folder: Path, module: str, *arguments: str, executable: str | None = None) -> str:
     """Run a program of `releases` in a folder, and return its output. code: the release; None: the installed."""
     with tempfile.TemporaryDirectory() as state:
         variables = environment(code) | {"XDG_STATE_HOME": state}
         command = python(f"releases.{module}", *arguments)
+        command[0] = executable or command[0]
         return subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
@@ -77,6 +81,15 @@ def record_cluster(code: Path, file: Path) -> None:
         pack(Path(files), file)
 
 
+def record_jobs(code: Path, file: Path) -> None:
+    with tempfile.TemporaryDirectory() as files, LocalPostgres() as server:
+        for what in ("jobs", "secret"):
+            run(code, Path(files), "writing", what)
+        run(code, Path(files), "writing", "website", executable=os.environ.get("DJANGO_PYTHON"))
+        record_postgres(code, Path(files), server, what="jobs")
+        pack(Path(files), file)
+
+
 def main(commit: str = RELEASES[-1]) -> None:
     folder = EARLIER / commit
     folder.mkdir(parents=True)  # a recording is never replaced
@@ -95,6 +108,8 @@ def main(commit: str = RELEASES[-1]) -> None:
             record_shop(code, folder / "shop.tar.xz")
         if commit in RELEASES[4:]:
             record_cluster(code, folder / "cluster.tar.xz")
+        if commit in RELEASES[5:]:
+            record_jobs(code, folder / "jobs.tar.xz")
 
 
 if __name__ == "__main__":

@@ -16,7 +16,14 @@ ROOT = Path(__file__).parents[2]
 #: What each release wrote, in a folder named after its commit.
 EARLIER = ROOT / "tests" / "release" / "earlier"
 #: The commit and the version number of each release, oldest first. Only the first two share a number.
-VERSIONS = {"f0ac31c": "0.1.0", "c440b405": "0.1.0", "dac528ec": "0.2.0", "0403b967": "0.3.0", "fb29e538": "0.4.0"}
+VERSIONS = {
+    "f0ac31c": "0.1.0",
+    "c440b405": "0.1.0",
+    "dac528ec": "0.2.0",
+    "0403b967": "0.3.0",
+    "fb29e538": "0.4.0",
+    "2d038c75": "0.5.0",
+}
 RELEASES = tuple(VERSIONS)
 
 

@@ -182,6 +182,38 @@ async def write_postgres_cluster(url: str) -> None:
     await OrbitNode(node_id="two", port=0, directory=url, state=url).start()
 
 
+async def write_jobs(url: str | None = None) -> None:
+    """Leave the runs of jobs in a database; or in `jobs`, with its export and its backup."""
+    from releases import chores, runs  # noqa: PLC0415  # releases before 0.5.0 cannot import them
+
+    runs.outside.era = "old"
+    place: dict[str, Any] = {"data_dir": "jobs"} if url is None else {"directory": url, "state": url}
+    node = OrbitNode(node_id="one", port=0, actors=[chores.jobs, chores.Household], **place)
+    await node.start()
+    await chores.begin(node)
+    if url is None:
+        await command("actors", "export", "jobs.jsonl", "--endpoint", node.url)
+        await command("backup", "jobs.backup", "--endpoint", node.url)
+
+
+async def write_secret() -> None:
+    """Leave `secrets`: the files of `cert create`."""
+    from orbit_lite.security import _replicas  # noqa: PLC0415  # as above
+    from orbit_lite.security.authority import Authority  # noqa: PLC0415
+
+    _replicas._LIFE = CENTURIES
+    Authority.found(int(time.time()), life=3 * CENTURIES).write(Path("secrets", "authority.pem"))
+    _replicas.create_files(Path("secrets"), None, ["web"], int(time.time()))
+
+
+async def write_website() -> None:
+    """Leave `website` with Django's tasks, and their ids in `website.json`."""
+    from releases import runs, website  # noqa: PLC0415  # it needs Django 6
+
+    runs.outside.era = "old"
+    await website.begin()
+
+
 async def write_etcd(url: str) -> None:
     """Leave `etcd.json`: the keys of a cluster with one node."""
     from orbit_lite.etcd import Etcd  # noqa: PLC0415  # as above

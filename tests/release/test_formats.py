@@ -28,7 +28,7 @@ from releases import EARLIER, RELEASES
 
 LAST = RELEASES[-1]
 #: Tags of members that the last release lacks. It keeps any tag, and ignores these.
-NEW_TAGS = ("orbit-lite.mark", "orbit-lite.saves")
+NEW_TAGS = ()
 ADVICE = f"a format differs from that of release {LAST}: see 'Change a stored format' in docs/contributing/releasing.md"
 
 # ---------------------------------------------------------------- what is written
@@ -102,7 +102,6 @@ def test_files_have_the_formats_of_the_last_release(files_of, tmp_path):
     run(None, today, "writing", "bank")
     found, wanted = formats(today), formats(files_of(LAST))
     wanted["files"] = [name for name in wanted["files"] if not name.startswith("ledger")]
-    wanted["snapshot"][1][3, b"actors.v5"] = b""  # the next version of entries, once all members read it
     assert found == wanted, ADVICE
 
 

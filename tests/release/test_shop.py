@@ -11,11 +11,12 @@ from decimal import Decimal
 import pytest
 
 from orbit_lite import IdempotencyKeyReused, OrbitClient, OrbitNode, UniqueViolation, WorkflowCancelled
+from orbit_lite.model._formats import RELEASED
 from orbit_lite.storage._tail import read_tail
 from orbit_lite.storage.rows import load_command
 from orbit_lite.testing.postgres import find_postgres
 from record_version import SCHEMA
-from releases import RELEASES, runs
+from releases import RELEASES, VERSIONS, runs
 from releases.bank import DAY, Account, Entry
 from releases.depot import ONLY_IN_030, Calendar, Depot
 from releases.kinds import Collector
@@ -161,12 +162,13 @@ async def test_runs_go_on_under_pypy(commit, files):
 
 
 @pytest.mark.parametrize("commit", WITH_DEPOT)
-def test_the_recorded_log_has_packed_entries_that_only_its_tail_holds(files):
+def test_the_recorded_log_has_packed_entries_that_only_its_tail_holds(commit, files):
+    version = RELEASED[VERSIONS[commit]]["entries"]
     with closing(sqlite3.connect(files / "shop/raft/raft.db")) as log:
         [(state,)] = log.execute("SELECT body FROM state")
     _, entries = read_tail(files / "shop/raft/tail", state)
     commands = [load_command(stored) for _, _, _, stored, _ in entries]
-    assert any(found.kind == "actors" and found.data[0] == 4 for found in commands)
+    assert any(found.kind == "actors" and found.data[0] == version for found in commands)
 
 
 async def test_a_lone_node_goes_on(commit, files):

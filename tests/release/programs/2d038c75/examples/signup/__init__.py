@@ -1,0 +1,1 @@
+"""A Django project whose view starts a task once its transaction has committed."""
