@@ -246,7 +246,7 @@ class GrpcHosting(Hosting):
         return name, "" if is_early else rights
 
     def _address(self) -> NodeAddress:
-        url = next((view.node.url for view in self._members() if view.is_self), "")
+        url = next((view.node.url for view in self._members() if view.node.id == node_of(self.actors.node_id)), "")
         credentials = self._protection.credentials
         return NodeAddress(url, self._config.cluster_id, None if credentials is None else credentials.files)
 

@@ -142,6 +142,14 @@ def test_forked_processes_launch_on_a_node_with_shards(port):
         assert python(FORKING).splitlines() == ["before the first use/en async/en", "after it/en async/en"]
 
 
+@pytest.mark.slow
+@needs.fork
+def test_the_workers_of_all_shards_launch_jobs(port):
+    program = "print({convert.using(id=number).launch_sync(Decimal(1)).result() for number in range(12)})"
+    with serving(port, "--actors tasks --shards 2 --http-port off"):
+        assert python(program) == "{(Decimal('2'), True)}"
+
+
 IN_WORKERS = """
 import asyncio
 from orbit_lite import InvocationFailed, OrbitNode
