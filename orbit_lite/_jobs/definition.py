@@ -128,9 +128,9 @@ class JobDefinition:
 
         perform: Callable[[_Call], Any]
         if self._is_in_subprocess:
-            from orbit_lite._actors.stalls.subprocesses import in_subprocess  # noqa: PLC0415  # it loads the engine
+            from orbit_lite._actors.stalls.subprocesses import wrap_for_worker  # noqa: PLC0415  # it loads the engine
 
-            perform = in_subprocess(_InWorker(self.function.__qualname__))
+            perform = wrap_for_worker(_Call.make, self.function.__qualname__, annotated=self.function)
         else:
             perform = on_loop if inspect.iscoroutinefunction(self.function) else on_thread
         _annotate_like(perform, self.function)
@@ -150,16 +150,6 @@ class _Call:
         """Call the function. Each attempt gets its own copy of the arguments."""
         args, keywords = deep_copy(self._arguments, {})
         return self._function(*args, **keywords)
-
-
-class _InWorker:
-    """Makes a call in a worker process. name: that of the job's function, which messages show."""
-
-    def __init__(self, name: str) -> None:
-        self.__qualname__ = name
-
-    def __call__(self, call: _Call) -> Any:
-        return call.make()
 
 
 def _annotate_like(wrapper: Callable[..., Any], function: Callable[..., Any]) -> None:

@@ -48,6 +48,11 @@ class Child:
                 self._is_killed = True
                 self._group.kill()
 
+    def stop_blocking(self) -> None:
+        """After `kill`, let `reader` return only what is there. Raises ValueError after `close`."""
+        if sys.platform != "win32":  # there the pipe ends, because no process escapes its job object
+            os.set_blocking(self.reader.fileno(), False)
+
     def close(self, patience: float = 0.0) -> str:
         """Give the child some seconds, kill what is left, and return how the child has ended."""
         with suppress(subprocess.TimeoutExpired):

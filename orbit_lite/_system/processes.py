@@ -42,6 +42,18 @@ _POLL: Final = 0.05
 _PARENT_PIPE: Final = "_ORBIT_LITE_PARENT_PIPE"
 #: The exit status by which a program asks that parent for a restart.
 _RESTART: Final = 0x4F524249
+#: The letters of the options behind `sys.flags`. A child is never interactive, so -i and -q are missing.
+_FLAG_LETTERS: Final = {
+    "bytes_warning": "b",
+    "debug": "d",
+    "dont_write_bytecode": "B",
+    "ignore_environment": "E",
+    "isolated": "I",
+    "no_site": "S",
+    "no_user_site": "s",
+    "optimize": "O",
+    "verbose": "v",
+}
 
 
 def own_command() -> list[str]:
@@ -52,7 +64,12 @@ def own_command() -> list[str]:
 def python_options() -> list[str]:
     """Return the options for another Python that behaves as this one, and gets its `sys.path` from this one."""
     options = [f"-X{key}" if value is True else f"-X{key}={value}" for key, value in sys._xoptions.items()]
-    return ["-P", *options, *(f"-W{option}" for option in sys.warnoptions), *["-O"] * sys.flags.optimize]
+    options += [f"-W{option}" for option in sys.warnoptions]
+    for flag, letter in _FLAG_LETTERS.items():
+        options += [f"-{letter}"] * getattr(sys.flags, flag)
+    if getattr(sys.__stdout__, "write_through", False):  # `sys.flags` lacks this one
+        options.append("-u")
+    return ["-P", *options]
 
 
 def ask_to_end(child: subprocess.Popen[bytes]) -> None:

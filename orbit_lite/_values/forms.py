@@ -5,9 +5,12 @@ Plain JSON values are only checked (`plain`). All others are converted (`build`)
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, replace
 from functools import lru_cache
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, get_args, get_origin, get_type_hints
 
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.base import ARGUMENT, RESULT, Run, placed, refused
@@ -19,7 +22,7 @@ from orbit_lite._values.plain import ANYTHING, Misfit, Plain, plain_of
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json
 
-__all__ = ["Form", "form_of"]
+__all__ = ["Form", "form_of", "result_form"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,3 +124,19 @@ def _cached_form(annotation: Any, module: str) -> Form | None:
             conversion = replace(conversion, dump=lambda value, run: dump(json_copy(value, "its JSON"), run))
         return Form(None, conversion)
     return None if plain is ANYTHING else Form(plain, conversion)
+
+
+def result_form(function: Callable[..., object]) -> Form | None:
+    """Return how the function's result travels as JSON, by its annotation; None: as it is."""
+    try:
+        return _form_in(function.__module__, function.__annotations__.get("return", Any))
+    except (AttributeError, NameError, TypeError):  # not a plain function, or it uses local names
+        return None
+
+
+@lru_cache(256)
+def _form_in(module: str, annotation: Any) -> Form | None:
+    """Return the form of an annotation, which may be text that names things of this module."""
+    names = {"Json": Any, **getattr(sys.modules.get(module), "__dict__", {})}
+    hint = get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names, include_extras=True)["return"]
+    return form_of(get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint, module)

@@ -84,6 +84,7 @@ SHELLS = {
     "orbit_lite._actors.threads.places",
     "orbit_lite._actors.threads.pool",
     "orbit_lite._actors.workers.exceptions",
+    "orbit_lite._actors.workers.forks",
     "orbit_lite._actors.workers.logs",
     "orbit_lite._actors.workers.pickling",
     "orbit_lite._actors.workers.pool",

@@ -12,10 +12,10 @@ from typing import Any, ParamSpec, TypeVar, overload
 from orbit_lite._actors.actor_config import ActorConfig
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.system import threads_of
-from orbit_lite._actors.threads import Lane, NotBegun, Threads, current_step, still_waiting
+from orbit_lite._actors.threads import Lane, NotBegun, StepJobs, Threads, current_step, still_waiting
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workers import refuse_while_importing
-from orbit_lite._actors.workers.pool import CannotTravel, WorkerCall, Workers
+from orbit_lite._actors.workers.pool import Call, CannotTravel, WorkerCall, Workers
 from orbit_lite._actors.workflows.execution.step_calls import current_key
 from orbit_lite._actors.workflows.replay.replay import current_replay
 from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
@@ -49,10 +49,15 @@ def in_subprocess(function: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
     name = getattr(function, "__qualname__", type(function).__name__)
     if not callable(function) or inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise Misuse(f"`in_subprocess` takes a function without `yield`, and `{name}` is none")
-    if "<" in name:
-        raise Misuse(f"a worker process cannot import `{name}`: give `in_subprocess` a module's top-level function")
     if hasattr(getattr(getattr(function, "__self__", None), "context", None), "step"):
         raise Misuse(f"an actor stays in its node: give `in_subprocess` a module's top-level function, not `{name}`")
+    return wrap_for_worker(function, name, annotated=function)
+
+
+def wrap_for_worker(function: Any, name: str, *, annotated: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
+    """See `in_subprocess`. name, annotated: the user's function, which `function` is or calls."""
+    if "<" in name:
+        raise Misuse(f"a worker process cannot import `{name}`: give `in_subprocess` a module's top-level function")
 
     @wraps(function, updated=())
     async def in_worker(*args: Any, **keywords: Any) -> Any:
@@ -61,10 +66,14 @@ def in_subprocess(function: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
         refuse_while_importing("calls `in_subprocess`")
         call = current_call.get()
         threads = None if call is None else threads_of(call)
+        step = current_step.get()
+        if step is not None and step.function is not in_worker:
+            step = None  # it does more than this call
         try:
-            work = WorkerCall(name, (function, args, keywords), current_key(), note_key_read)
+            asked = Call(function, args, keywords, None if step is None else annotated)
+            work = WorkerCall(name, asked, current_key(), note_key_read)
             if threads is not None:
-                return await _run(threads, work, in_worker)
+                return await _run(threads, work, step)
             with closing(Threads(ActorConfig())) as threads:  # no node runs in this event loop
                 try:
                     return await _run(threads, work, None)
@@ -77,12 +86,12 @@ def in_subprocess(function: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
     return in_worker
 
 
-async def _run(threads: Threads, work: WorkerCall, wrapper: object) -> Any:
+async def _run(threads: Threads, work: WorkerCall, step: StepJobs | None) -> Any:
+    """Return the result of a call. step: the one that consists of this call, if any."""
     if threads.workers is None:
         threads.workers = Workers(threads.node_address())
-    # A step that consists of this call has done nothing while it waits. So it can be left to another node.
-    step = current_step.get()
-    may_begin = step.may_begin if step is not None and step.function is wrapper else None
+    # Such a step has done nothing while it waits. So it can be left to another node.
+    may_begin = None if step is None else step.may_begin
     job = threads.submit(current_call.get(), partial(work.run, threads.workers, still_waiting), Lane.WORKER, may_begin)
     try:
         await asyncio.shield(job.done)

@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 import builtins
 import random
-import sys
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from functools import lru_cache
-from types import SimpleNamespace
-from typing import Any, Protocol, TypeVar, cast, get_args, get_origin, get_type_hints
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any, Protocol, TypeVar, cast
 
 from orbit_lite._actors.turns.scope import Joined, Scope, current_scope
 from orbit_lite._values.arguments import parse_result, render_json
 from orbit_lite._values.changes.stamps import BLANK
-from orbit_lite._values.forms import Form, form_of
+from orbit_lite._values.forms import Form, result_form
 from orbit_lite._values.record import hidden_stamp, split_stamp, with_stamp
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError, StateUnavailable, TransactionAborted, TransactionInDoubt
@@ -231,22 +228,6 @@ async def _end(work: Awaitable[_Value]) -> _Value:
         if error.retryable:
             raise _Again(error.message) from error
         raise
-
-
-def result_form(function: Callable[..., object]) -> Form | None:
-    """Return how the function's result travels as JSON, by its annotation; None: as it is."""
-    try:
-        return _form_in(function.__module__, function.__annotations__.get("return", Any))
-    except (AttributeError, NameError, TypeError):  # not a plain function, or it uses local names
-        return None
-
-
-@lru_cache(256)
-def _form_in(module: str, annotation: Any) -> Form | None:
-    """Return the form of an annotation, which may be text that names things of this module."""
-    names = {"Json": Any, **getattr(sys.modules.get(module), "__dict__", {})}
-    hint = get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names, include_extras=True)["return"]
-    return form_of(get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint, module)
 
 
 def _write(result: object, form: Form | None) -> str:

@@ -5,6 +5,7 @@
     messages    what the two say to each other
     exceptions  an exception with its causes and its traceback, in another process
     logs        the worker's log lines go to the node's handlers
+    forks       so do those of its forked children
     pickling    values as bytes; functions by their names
 
 A worker is a new Python, never a fork: the node has threads. The pools of concurrent.futures and loky fail all calls

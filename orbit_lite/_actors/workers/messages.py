@@ -22,8 +22,13 @@ class Kind(enum.IntEnum):
     LOG = enum.auto()  # a log line
     KEY_READ = enum.auto()  # nothing: the function has called `step_key()`
 
+    # Only within a worker; see `forks`.
+    PIECE = enum.auto()  # a part of the sender's next message
+    FLUSH = enum.auto()  # nothing
+
     # Outcomes.
     RETURNED = enum.auto()  # the result
+    WRITTEN = enum.auto()  # the result as a step saves it
     RAISED = enum.auto()  # the function's exception
     REFUSED = enum.auto()  # what has not arrived or cannot travel, and the exception that says why
 
@@ -42,7 +47,7 @@ def receive(pipe: BinaryIO) -> tuple[int, bytes]:
 
 
 def _read(pipe: BinaryIO, size: int) -> bytes:
-    data = pipe.read(size)
+    data = pipe.read(size) or b""  # None from an empty pipe that does not block
     if len(data) < size:
         raise EOFError
     return data

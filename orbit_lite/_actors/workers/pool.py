@@ -10,10 +10,12 @@ import errno
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from orbit_lite._actors.runs.results import read_step_result
 from orbit_lite._actors.workers import NodeAddress, NoProcesses, logs
 from orbit_lite._actors.workers.exceptions import unpack_error
 from orbit_lite._actors.workers.messages import Kind, receive, send
@@ -21,6 +23,7 @@ from orbit_lite._actors.workers.pickling import pack, pack_call, unpack
 from orbit_lite._runtime import django
 from orbit_lite._system.children import Child
 from orbit_lite._system.processes import python_options
+from orbit_lite._values.forms import result_form
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed
 
 #: Its arguments are `sys.path`, and those of `main`.
@@ -34,10 +37,27 @@ _BOOT: Final = (
 _EXIT_PATIENCE: Final = 1.0
 #: Why a process may fail to start now, and start later.
 _SHORTAGES: Final = (errno.EAGAIN, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
+#: A worker is replaced after so many calls, or seconds of work, so that a leak ends.
+_MAX_CALLS: Final = 1_000
+_MAX_WORK: Final = 600.0
 
 
 class CannotTravel(Exception):
     """A function, an argument or a result cannot get to the other process. Another attempt would not help."""
+
+
+class Call(NamedTuple):
+    """What a worker runs.
+
+    Attributes:
+        annotated: if the result is that of a step, the function whose annotation says how it is saved. It then travels
+            in that way, because pickle fails on values that a step can save, such as a `defaultdict` with a lambda.
+    """
+
+    function: object
+    args: object
+    keywords: object
+    annotated: Callable[..., object] | None
 
 
 class _Worker:
@@ -47,14 +67,28 @@ class _Worker:
         refusal = "`in_subprocess` needs a worker process"
         if getattr(sys, "frozen", False) or not sys.executable:
             raise NoProcesses(f"{refusal}, and this program has no Python to start: use a plain step")
+        options = [*python_options(), "-u"]  # a worker ends by force, which would lose buffered output
         try:
-            self.child = Child([*python_options(), "-c", _BOOT, os.pathsep.join(map(str, sys.path))])
+            self.child = Child([*options, "-c", _BOOT, os.pathsep.join(map(str, sys.path))])
         except (OSError, RuntimeError) as error:
             kind = ConfigurationError if getattr(error, "errno", None) in _SHORTAGES else NoProcesses
             raise kind(f"{refusal}, which this host cannot start: {error}") from error
         self.modules: set[str] | None = None
         self.has_django = False
         self.levels: dict[str, int] | None = None
+        self.calls = 0
+        self.seconds_worked = 0.0
+
+    def close(self) -> None:
+        """End the process, and log the lines that its threads have written since its last call."""
+        self.child.kill()
+        with suppress(Exception):  # EOFError at the latest
+            self.child.stop_blocking()
+            while True:
+                kind, data = receive(self.child.reader)
+                if kind == Kind.LOG:
+                    logs.handle_line(data)
+        self.child.close()
 
 
 class Workers:
@@ -74,16 +108,17 @@ class Workers:
                 worker = self._idle.pop()
                 if not worker.child.has_ended:
                     return worker
-                worker.child.close()
+                worker.close()
         return None
 
     def give_back(self, worker: _Worker) -> None:
-        """Keep a worker for the next call, unless it or the pool has ended."""
+        """Keep a worker for the next call, unless it has done its share, or it or the pool has ended."""
+        is_worn = worker.calls >= _MAX_CALLS or worker.seconds_worked >= _MAX_WORK
         with self._lock:
-            if not self._is_closed and not worker.child.has_ended:
+            if not self._is_closed and not is_worn and not worker.child.has_ended:
                 self._idle.append(worker)
                 return
-        worker.child.close()
+        worker.close()
 
     def close(self) -> None:
         """End the idle workers, and each other worker after its call."""
@@ -92,7 +127,7 @@ class Workers:
         with self._lock:
             self._is_closed = True
             while self._idle:
-                self._idle.pop().child.close()
+                self._idle.pop().close()
 
 
 class WorkerCall:
@@ -100,18 +135,16 @@ class WorkerCall:
 
     Args:
         name: that of the function, for messages.
-        call: the function, its arguments and its keywords.
         on_key_read: is called as soon as the function has read the step's key.
     """
 
-    def __init__(
-        self, name: str, call: tuple[object, object, object], step_key: str, on_key_read: Callable[[], None]
-    ) -> None:
+    def __init__(self, name: str, call: Call, step_key: str, on_key_read: Callable[[], None]) -> None:
         try:
-            self._call, self._modules = pack_call(call)
+            self._call, self._modules = pack_call(tuple(call))
         except Exception as error:
             raise CannotTravel("the function or an argument cannot travel to a worker process") from error
         self._name = name
+        self._annotated = call.annotated
         self._step_key = step_key
         self._on_key_read = on_key_read
         self._lock = threading.Lock()
@@ -139,10 +172,7 @@ class WorkerCall:
             if worker.modules is None or not worker.modules.issuperset(self._modules):
                 with starting():
                     self._load(worker, workers.node)
-            levels = logs.levels()
-            request = self._call, self._step_key, None if levels == worker.levels else levels
-            worker.levels = levels
-            return self._ask(worker, Kind.CALL, request)
+            return self._call_in(worker)
         finally:
             with self._lock:
                 self._worker = None
@@ -154,6 +184,17 @@ class WorkerCall:
             self._is_killed = True
             if self._worker is not None:
                 self._worker.child.kill()
+
+    def _call_in(self, worker: _Worker) -> Any:
+        levels = logs.levels()
+        request = self._call, self._step_key, None if levels == worker.levels else levels
+        worker.levels = levels
+        began = time.monotonic()
+        try:
+            return self._ask(worker, Kind.CALL, request)
+        finally:
+            worker.calls += 1
+            worker.seconds_worked += time.monotonic() - began
 
     def _load(self, worker: _Worker, node: NodeAddress | None) -> None:
         loaded = worker.modules or set()
@@ -187,6 +228,8 @@ class WorkerCall:
             raise
         try:
             outcome = unpack(data)
+            if kind == Kind.WRITTEN and self._annotated is not None:
+                return _read_result(outcome, self._annotated)
         except Exception as error:
             raise CannotTravel("the function has run, but the node cannot rebuild its result") from error
         if kind == Kind.RAISED:
@@ -195,6 +238,12 @@ class WorkerCall:
             problem, cause = outcome
             raise CannotTravel(problem) from unpack_error(cause)
         return outcome
+
+
+def _read_result(written: str, annotated: Callable[..., object]) -> object:
+    text, _, notes = written.partition("\n")
+    form = result_form(annotated)
+    return read_step_result(text, notes, form, "the result", "" if form is None else form.stamp())
 
 
 def _packed_settings() -> dict[str, bytes] | None:

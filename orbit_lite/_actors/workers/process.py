@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import faulthandler
 import inspect
-import logging
 import os
 import signal
 import sys
@@ -15,16 +14,19 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 
+from orbit_lite._actors.runs.results import write_step_result
 from orbit_lite._actors.workers import NodeAddress, is_importing, own_node, worker_step_key
 from orbit_lite._actors.workers.exceptions import pack_error
+from orbit_lite._actors.workers.forks import ForkRelay
 from orbit_lite._actors.workers.logs import Forwarder, set_levels
 from orbit_lite._actors.workers.messages import Kind, receive, send
 from orbit_lite._actors.workers.pickling import Modules, load_module, pack, unpack
 from orbit_lite._runtime import django
 from orbit_lite._runtime.pauses import limit_pauses
-from orbit_lite._system import in_forked_child
 from orbit_lite._system.children import attach
 from orbit_lite._system.signals import HANG_UP, TERMINATE, handling
+from orbit_lite._values.forms import result_form
+from orbit_lite.errors import OrbitError
 
 _Outcome = tuple[Kind, bytes]
 
@@ -38,16 +40,18 @@ def main(pipes: list[str]) -> None:
     pid = os.getpid()
 
     def tell(kind: Kind, value: bytes) -> None:
+        if os.getpid() != pid:
+            forks.send(kind, value)
+            return
         with sending:
             send(writer, kind, value)
 
     def read_key(key: str) -> str:
-        if os.getpid() == pid:  # a forked child has no pipe
-            tell(Kind.KEY_READ, b"")
+        tell(Kind.KEY_READ, b"")
         return key
 
+    forks = ForkRelay(tell)
     forwarder = Forwarder(partial(tell, Kind.LOG))
-    in_forked_child(partial(logging.root.removeHandler, forwarder))
     with suppress(RuntimeError, OSError):  # there is no stderr
         faulthandler.enable()
     # systemd signals all processes of a service. Only the node may react: it lets its steps finish.
@@ -64,6 +68,7 @@ def main(pipes: list[str]) -> None:
                     stream.flush()
             if os.getpid() != pid:  # the function has forked, and returned twice
                 return
+            forks.flush()
             tell(*outcome)
 
 
@@ -97,7 +102,7 @@ def _call(read_key: Callable[[str], str], call: bytes, step_key: str, levels: di
         set_levels(levels)
     worker_step_key.set(partial(read_key, step_key))
     try:
-        function, args, keywords = unpack(call)
+        function, args, keywords, annotated = unpack(call)
     except Exception as error:  # noqa: BLE001
         return _refusal("a worker process cannot rebuild the function or an argument", error)
     django.close_stale_connections()
@@ -109,6 +114,9 @@ def _call(read_key: Callable[[str], str], call: bytes, step_key: str, levels: di
         return Kind.RAISED, pack(pack_error(error))
     finally:
         django.close_stale_connections()
+    if annotated is not None:
+        with suppress(OrbitError):  # the step refuses the result itself, in the same words as from a thread
+            return Kind.WRITTEN, pack(write_step_result(result, result_form(annotated), "the result"))
     try:
         return Kind.RETURNED, pack(result)
     except Exception as error:  # noqa: BLE001

@@ -25,7 +25,6 @@ from orbit_lite._actors.proxy import have_same_caller, with_wrapped_caller
 from orbit_lite._actors.runs.rows import Signal
 from orbit_lite._actors.runs.states import StepKind
 from orbit_lite._actors.scheduled.schedule import arguments_for, first_time
-from orbit_lite._actors.transactions.running import result_form
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.declaring import is_workflow
@@ -53,7 +52,7 @@ from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite._actors.workflows.targets import target_of
 from orbit_lite._values.arguments import json_copy
 from orbit_lite._values.changes.stamps import INPUT
-from orbit_lite._values.forms import Form, form_of
+from orbit_lite._values.forms import Form, form_of, result_form
 from orbit_lite.config import Duration, limit_of, seconds_of
 from orbit_lite.errors import (
     AddressableNotFound,

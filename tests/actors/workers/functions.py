@@ -1,6 +1,7 @@
 """What the tests run in workers. It imports little, so that a worker starts quickly."""
 
 import logging
+import multiprocessing
 import os
 import re
 import signal
@@ -9,7 +10,10 @@ import subprocess
 import sys
 import threading
 import time
+from collections import defaultdict
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 
 import orbit_lite
@@ -93,3 +97,49 @@ def hang_with_child(port: int, *, keeps_gil=False):
 
 def make_lock():
     return threading.Lock()
+
+
+def count_words() -> dict[str, int]:
+    return defaultdict(lambda: 0, tea=1)
+
+
+def title():
+    class Text(str):
+        __slots__ = ()
+
+    return [Text("Hi"), float("inf")]
+
+
+def dated_page() -> tuple[Page, datetime]:
+    return Page(1, title()[0]), datetime(2030, 1, 1, tzinfo=timezone(timedelta(hours=2), "east"))
+
+
+def misfit() -> int:
+    return "seven"
+
+
+def log_long_line(letter):
+    logging.getLogger("shop").warning(letter * 100_000)
+
+
+def log_in_forks():
+    with ProcessPoolExecutor(3, multiprocessing.get_context("fork")) as pool:
+        list(pool.map(log_long_line, "abcdef"))
+
+
+def log_afterwards(path: Path):
+    def wait_and_log():
+        wait_for(path)
+        logging.getLogger("shop").warning("late")
+        path.unlink()
+
+    threading.Thread(target=wait_and_log).start()
+
+
+def print_and_crash():
+    sys.stdout.write("half a line")
+    os._exit(3)
+
+
+def flags():
+    return [getattr(sys.flags, name) for name in ("bytes_warning", "dont_write_bytecode", "no_user_site", "optimize")]

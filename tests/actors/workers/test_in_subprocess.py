@@ -16,6 +16,7 @@ from importlib.util import find_spec
 import pytest
 
 from orbit_lite import ConfigurationError, InvocationFailed, OrbitNode, actor, in_subprocess, workflow
+from orbit_lite._actors.workers import pool
 from orbit_lite.actors import ActorConfig
 from orbit_lite.testing import MemoryNode, virtual_time
 from tests import needs
@@ -29,13 +30,19 @@ STEPS = []
 OUTCOMES = {}
 
 
+class OnThread:
+    def __init__(self, function):
+        self.function = function
+
+
 @actor("Runner")
 class Runner:
     @workflow
     async def run(self, index: int) -> None:
         function, args, options = STEPS[index]
         try:
-            OUTCOMES[index] = await self.context.step("work", in_subprocess(function), *args, **options)
+            work = function.function if isinstance(function, OnThread) else in_subprocess(function)
+            OUTCOMES[index] = await self.context.step("work", work, *args, **options)
         except Exception as error:  # noqa: BLE001
             OUTCOMES[index] = error
 
@@ -144,6 +151,55 @@ async def test_exceptions_and_log_lines_arrive_as_from_a_thread(node, caplog):
     info, failure = (record for record in caplog.records if record.name == "shop")
     assert (info.getMessage(), info.order, info.funcName) == ("page 3", [7], "log")
     assert [frame.name for frame in traceback.extract_tb(failure.exc_info[2])] == ["log", "charge"]
+
+
+@pytest.mark.pypy
+async def test_a_step_returns_from_a_worker_what_it_returns_from_a_thread(node):
+    for function in (functions.count_words, functions.title, functions.dated_page, functions.misfit):
+        expected = await step(node, OnThread(function))
+        assert isinstance(expected, Exception) == (function is functions.misfit)
+        assert repr(await step(node, function)) == repr(expected)
+
+
+@needs.fork
+async def test_the_lines_of_forked_children_arrive_whole_before_the_result(node, caplog):
+    assert await step(node, functions.log_in_forks) is None
+    lines = sorted(record.getMessage() for record in caplog.records if record.name == "shop")
+    assert lines == [letter * 100_000 for letter in "abcdef"]
+
+
+@pytest.mark.systems
+async def test_a_line_after_the_last_call_arrives(tmp_path, caplog):
+    async with node_with() as node:
+        await step(node, functions.log_afterwards, tmp_path / "gate")
+        (tmp_path / "gate").touch()
+        while (tmp_path / "gate").exists():  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    assert "late" in caplog.messages
+
+
+async def test_the_end_of_a_worker_loses_nothing_that_it_has_printed(node, capfd, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    await step(node, functions.print_and_crash)
+    assert capfd.readouterr().out == "half a line"
+
+
+def test_a_worker_has_the_flags_of_its_interpreter(pytestconfig):
+    program = (
+        "import asyncio, orbit_lite; from tests.actors.workers.functions import flags; "
+        "print(asyncio.run(orbit_lite.in_subprocess(flags)()))"
+    )
+    output = subprocess.check_output([sys.executable, "-bb", "-B", "-s", "-c", program], cwd=pytestconfig.rootpath)
+    assert output.strip() == b"[2, 1, 1, 0]"
+
+
+@pytest.mark.parametrize(
+    ("limit", "value", "kept"), [("_MAX_CALLS", 2, [True, False]), ("_MAX_WORK", 1e-9, [False] * 2)]
+)
+async def test_a_worker_is_replaced_when_it_has_done_its_share(node, monkeypatch, limit, value, kept):
+    monkeypatch.setattr(pool, limit, value)
+    first, second, third = [await step(node, os.getpid) for _ in range(3)]
+    assert [first == second, second == third] == kept
 
 
 @pytest.mark.systems
