@@ -409,6 +409,7 @@ class ActorSystem(Dispatcher):
         await self._quiet(timeout)
         self._workflows.engine.effects.close()
         cut = sum(call.cut("the node is shutting down") for call in self._in_flight)
+        self._workflows.engine.runners.close()
         if self._transactions is not None:
             self._transactions.cut_off()
         deadline = self._loop.time() + self.config.deactivation_timeout

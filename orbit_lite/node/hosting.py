@@ -44,6 +44,7 @@ from orbit_lite.services import (
     TransactionsService,
 )
 from orbit_lite.services._queries import QueriesService, ask_host
+from orbit_lite.services._steps import RunnerPeers, StepsService
 from orbit_lite.services._subscriptions import SubscriptionsService
 from orbit_lite.services.actors._routes import Located, Routes
 from orbit_lite.services.actors.shards import Relaying, ShardsService
@@ -143,6 +144,7 @@ class Hosting:
         actors._workflows.engine.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)
         actors._workflows.engine.has_delays = lambda: steps > 3 and all_have(STEPS_TAG, other_than=["3"])
         actors._workflows.engine.has_runners = lambda: steps > 4 and all_have(STEPS_TAG, other_than=["3", "4"])
+        actors._workflows.engine.runners.patience = 2 * config.lease_duration
         actors._workflows.engine.lister.is_upgraded = actors._workflows.engine.is_upgraded
         #: The parts that run actors, in the order in which they start.
         self.parts = [
@@ -202,7 +204,16 @@ class GrpcHosting(Hosting):
         self._coordination = TransactionsService(transactions, allow, routes.locate, caller=caller)
         self._connections = OrbitConnectionService(shard, self.actors, relay=self.peers, allow=allow)
         self._members = directory.members
+        self.actors._workflows.engine.runners.others = RunnerPeers(
+            shard,
+            partial(_running, directory.members),
+            pool,
+            routes.marks,
+            has_founding=config.directory is None,
+            max_streams=config.server.max_concurrent_streams,
+        )
         relayed: list[Any] = [
+            StepsService(self.actors._workflows, routes.marks),
             self._coordination,
             TransactionPeerService(self.actors, transactions, self.actors.deadlocks),
         ]

@@ -46,6 +46,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
         ("orbit.lite.Actors", _CALLERS, "Invoke Stream"),
         ("orbit.lite.Subscriptions", _CALLERS, "Watch Events"),
         ("orbit.lite.Queries", _CALLERS | _OPERATORS, "Find ListIndexes FindRuns"),
+        ("orbit.lite.Steps", _MEMBERS, "AwaitStep"),
         ("orbit.lite.Shards", _CALLERS, "Describe"),
         ("orbit.lite.Transactions", _CALLERS, "Attend Begin Invoke Nest Commit RollBack Settle"),
         ("orbit.lite.TransactionPeer", _MEMBERS, "TakePart Ask Release Finish Follow"),

@@ -56,7 +56,16 @@ class Waits:
         seconds: the length of that limit.
     """
 
-    __slots__ = ("_extended", "_pause", "_timer", "calls", "has_met_outage", "is_closed", "limits")
+    __slots__ = (
+        "_extended",
+        "_pause",
+        "_timer",
+        "calls",
+        "has_failed_request",
+        "has_met_outage",
+        "is_closed",
+        "limits",
+    )
 
     def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
         self.limits = [] if limit is None else [limit]  # and those of its running transactions
@@ -67,6 +76,8 @@ class Waits:
         self.is_closed = False
         #: Whether a request of the attempt has met an outage of the database; see `calls.outages`.
         self.has_met_outage = False
+        #: Whether the cluster has failed a request of the attempt, for any reason.
+        self.has_failed_request = False
 
     def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
         """Note a new call, with its time limit."""

@@ -56,20 +56,22 @@ def note_failure(database: Database | None, error: BaseException, began: float, 
         began: the `time.monotonic` of the request's start.
         has_met: its method has met one.
     """
+    waits = current_waits.get()
+    if waits is not None and not is_answer(error):
+        waits.has_failed_request = True
     is_during_outage = database is not None and database.last_outage >= began
-    if not (has_met or has_met_outage(error) or (is_during_outage and not _is_answer(error))):
+    if not (has_met or has_met_outage(error) or (is_during_outage and not is_answer(error))):
         return
     if isinstance(error, OrbitError):
         mark_outage(error)
     caller = current_call.get()
     if caller is not None:
         caller.has_met_outage = True
-    waits = current_waits.get()
     if waits is not None:
         waits.has_met_outage = True
 
 
-def _is_answer(error: BaseException) -> bool:
+def is_answer(error: BaseException) -> bool:
     """Return whether an error comes from the program's own code or data."""
     if isinstance(error, InvocationFailed):
         return error.executed is not Executed.NO

@@ -244,7 +244,7 @@ class StepRow(Row):
             *("data", "given_data", "values", "program", "uuids", "target", "hint"),
             *("branch", "task", "anchor", "after", "came", "by_structure"),
             *("is_added", "is_spare", "child", "retry", "calls", "is_applied", "spent", "stamp"),
-            *("notes", "holds_actors", "launches", "key_use"),
+            *("notes", "holds_actors", "launches", "key_use", "runner"),
         }
     )
     PARSERS: ClassVar = {
@@ -280,6 +280,8 @@ class StepRow(Row):
     anchor: int = 0
     after: int = 0
     attempts: int = 0
+    #: The `Runners.own` of the process that may have begun the open attempt at an outside step.
+    runner: str = ""
     result: str = ""
 
     # Most rows have none of the following fields.
@@ -334,6 +336,8 @@ class StepRow(Row):
         rare_values = _rare_values(self)
         if any(rare_values):
             added, known = self._members(compress(zip(_RARE, rare_values, strict=True), rare_values))
+        if self.runner:
+            added += ',"runner":' + encode_basestring_ascii(self.runner)
         name = encode_basestring_ascii(self.name)
         return (_STEP % (self.after, added, *_usual_values(self), name, known, self.result)).encode()
 

@@ -36,6 +36,7 @@ class StepJobs:
     Attributes:
         limit: its time limit, which stands still while the step `is_waiting`.
         run: the uid of its run.
+        full_name: tells the step from all others, in all runs.
         queue: the name of the queue in whose slot it works; empty: none.
         tickets: the ids of the slots that it works in.
         is_last: the step has no retry left.
@@ -49,6 +50,7 @@ class StepJobs:
     queue: str = ""
     tickets: tuple[str, ...] = ()
     is_last: bool = True
+    full_name: str = ""
     may_begin: Callable[[], bool] | None = None
     jobs: list[Job] = field(default_factory=list)
     _seconds_left: float | None = None

@@ -94,6 +94,16 @@ class Marks:
             raise _refusal(f"{self._node_id} is starting, and does not know its cluster yet") from None
         if not self._is_own(receiver):
             raise _refusal(f"the call is meant for another node than {self._node_id}, which has this address now")
+        self.check_sender(senders)
+
+    def own(self) -> list[str]:
+        """Return the marks of this node."""
+        if not self._own:
+            self.update()
+        return self._own
+
+    def check_sender(self, senders: list[str]) -> None:
+        """Raise ClusterError if a caller with these marks is not known as a member."""
         if not self._knows(senders):
             self.on_stranger()
             raise _refusal(

@@ -19,6 +19,7 @@
 #   orbit/lite/runs.proto
 #   orbit/lite/sample.proto
 #   orbit/lite/shards.proto
+#   orbit/lite/steps.proto
 #   orbit/lite/subscriptions.proto
 #   orbit/lite/transactions.proto
 
@@ -4977,6 +4978,103 @@ class ShardsBase(_orbit.ServiceBase):
                 _const.Cardinality.UNARY_UNARY,
                 DescribeShardRequest,
                 ShardDescription,
+            ),
+        }
+
+
+@_orbit.message('orbit.lite.StepQuestion')
+class StepQuestion(_orbit.Message):
+    life: str = _orbit.field(1, 'string')
+    """Names the process that has begun the step. Any other process gives an empty report."""
+
+    marks: list[str] = _orbit.field(2, 'string')
+    """The marks of the calling node, which show that it does not work on a copy of the cluster's data."""
+
+    actor: str = _orbit.field(3, 'string')
+    run: str = _orbit.field(4, 'string')
+    step: str = _orbit.field(5, 'string')
+    """These four tell the attempt from all others."""
+
+    digest: str = _orbit.field(6, 'string')
+    attempts: int = _orbit.field(7, 'uint64')
+    spent: int = _orbit.field(8, 'uint64')
+    hold_ms: int = _orbit.field(9, 'uint64')
+    """How long the report may wait for the end of the step's function."""
+
+    is_cancelled: bool = _orbit.field(10, 'bool')
+    """The run no longer waits for the step."""
+
+
+@_orbit.message('orbit.lite.StepReport')
+class StepReport(_orbit.Message):
+    """The attempt is unknown unless it runs, has a result or has a problem."""
+
+    is_running: bool = _orbit.field(1, 'bool')
+    has_lost_lease: bool = _orbit.field(2, 'bool')
+    """The run was lost with a lease, and not with a process."""
+
+    result: str = _orbit.field(3, 'string')
+    """These six are texts as the run's rows save them."""
+
+    stamp: str = _orbit.field(4, 'string')
+    problem: str = _orbit.field(5, 'string')
+    error: str = _orbit.field(6, 'string')
+    traceback: str = _orbit.field(7, 'string')
+    exception: str = _orbit.field(8, 'string')
+    is_worth_retry: bool = _orbit.field(9, 'bool')
+    """What the step's `retry_if` says of the exception."""
+
+    has_unsaved_result: bool = _orbit.field(10, 'bool')
+    """The function has returned a value that cannot be saved."""
+
+    has_met_outage: bool = _orbit.field(11, 'bool')
+    """The cluster has caused the failure, which counts as no attempt."""
+
+    has_read_key: bool = _orbit.field(12, 'bool')
+    """The function has read its `step_key()`."""
+
+
+class StepsStub(_orbit.ServiceStub):
+    """Lets an actor's new home take the outcome of a step that another process has begun. Only nodes call it."""
+
+    async def await_step(
+        self,
+        step_question: 'StepQuestion',
+        *,
+        timeout: 'float | None' = None,
+        deadline: _typing.Any = None,
+        metadata: '_orbit.MetadataLike | None' = None,
+    ) -> 'StepReport':
+        """Says what has become of an attempt at a step."""
+        return await self._unary_unary(
+            '/orbit.lite.Steps/AwaitStep',
+            step_question,
+            StepReport,
+            timeout=timeout,
+            deadline=deadline,
+            metadata=metadata,
+        )
+
+
+class StepsBase(_orbit.ServiceBase):
+    """Lets an actor's new home take the outcome of a step that another process has begun. Only nodes call it."""
+
+    async def await_step(self, step_question: 'StepQuestion') -> 'StepReport':
+        """Says what has become of an attempt at a step."""
+        raise _grpclib.GRPCError(_grpclib.Status.UNIMPLEMENTED)
+
+    async def __rpc_await_step(self, stream: _typing.Any) -> None:
+        request = await stream.recv_message()
+        response = await self.await_step(request)
+        await stream.send_message(response)
+
+    def __mapping__(self) -> 'dict[str, _const.Handler]':
+        return {
+            '/orbit.lite.Steps/AwaitStep': _const.Handler(
+                self.__rpc_await_step,
+                _const.Cardinality.UNARY_UNARY,
+                StepQuestion,
+                StepReport,
             ),
         }
 

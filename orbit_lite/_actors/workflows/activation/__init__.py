@@ -9,6 +9,7 @@ halting     saves a pause or an end, and tells the callers in `waiters`
 slots       the places that a step holds in the lines of its actors
 receipts    saves a step's row while the actor is busy
 stops       saves a cancellation or termination while the actor is busy
+effects     lets a step's function outlive the activation; `runners` asks another process for its outcome
 suspects    the runs that may have ended their nodes go on one at a time
 services    holds them together
 """

@@ -1,8 +1,11 @@
-"""Lets an outside step outlive an activation that the database has ended, so that its function runs only once.
+"""Lets an outside step outlive its actor's activation, so that its function runs only once.
 
-A lost commit or a failed read ends an activation with all its executions. That says nothing against a function that
-runs beside the actor. So while the node may still run the actor, it keeps the *effects* of those executions: the
-functions that still run, and the outcomes that are not durable. The actor's cell stays, and with it the actor's home.
+A lost commit, a failed read or a lost lease ends an activation with all its executions. That says nothing against a
+function that runs beside the actor. So the process keeps the *effects* of those executions: the functions that still
+run, and the outcomes that are not durable.
+
+If the database has ended the activation, the actor's cell stays while the lease lasts, and with it the actor's home.
+Otherwise the actor may go on anywhere, and its effects are *strays*; see `control.strays`.
 
 The next execution replays the rows as the database has them. It adopts an effect only if its code waits for the same
 attempt at the same step, and cancels all others. So a database that has lost changes gets nothing that builds on them.
@@ -11,22 +14,26 @@ attempt at the same step, and cancels all others. So a database that has lost ch
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import deque
-from collections.abc import Awaitable, Callable, Hashable, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import Context
-from dataclasses import dataclass
-from typing import Final
+from dataclasses import dataclass, field
+from typing import Any, Final
 
 from orbit_lite._actors.call import RUNNING, ActorCall
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.outages import had_outage
 from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._actors.turns.writers import Turns
+from orbit_lite._actors.workflows.activation.runners import AttemptKey, Report
 from orbit_lite._runtime.futures import when_done
-from orbit_lite.errors import OrbitError
+from orbit_lite._values.forms import Form
+from orbit_lite.errors import LeaseExpired, OrbitError
+from orbit_lite.model import AddressableReference
 
-#: Seconds after an outage in which the loss of an execution is put down to that.
+#: Seconds after an outage or a lost lease in which the loss of an execution is put down to that.
 AFTERMATH: Final = 30.0
 #: Seconds between two attempts to let the interrupted runs of an actor go on.
 _RESUME_PAUSE: Final = 0.1
@@ -46,11 +53,15 @@ class Effect:
         has_begun: false while the function waits for a thread.
         is_detached: the execution that has begun it has ended.
         result: as JSON text.
+        form: that of the result.
+        describe: returns the report on `error`.
         has_met_outage: see `calls.outages`.
+        has_failed_request: the cluster has failed a request of the function, for any reason.
+        has_strayed, has_lost_lease: it has outlived its actor's stay here, and its node's lease.
     """
 
     run_id: str
-    key: Hashable
+    key: AttemptKey
     task: asyncio.Task[None] | None
     has_begun: bool = False
     is_detached: bool = False
@@ -58,6 +69,24 @@ class Effect:
     error: BaseException | None = None
     has_met_outage: bool = False
     has_read_key: bool = False
+    form: Form | None = None
+    describe: Callable[[], Report] = Report
+    has_failed_request: bool = False
+    has_strayed: bool = False
+    has_lost_lease: bool = False
+
+    @property
+    def is_excused(self) -> bool:
+        """Whether its failure counts as no attempt. A node without a lease fails the requests of its steps."""
+        return self.has_met_outage or (self.has_strayed and self.has_failed_request)
+
+    def report(self) -> Report:
+        """Return what another process learns of it."""
+        if self.task is not None:
+            return Report(is_running=True)
+        if self.result is not None:
+            return Report(result=self.result, stamp="" if self.form is None else self.form.stamp())
+        return self.describe()._replace(has_met_outage=self.is_excused, has_read_key=self.has_read_key)
 
     def cancel(self) -> None:
         """Cancel the function, if it still runs and no execution would do that."""
@@ -78,6 +107,15 @@ class Presence(ActorCall):
     def _end(self, kind: type[OrbitError], how: str) -> bool:
         self._stop()
         return True
+
+
+class _KeptPresence(Presence):
+    """The same for kept effects, which a lost lease does not cut off."""
+
+    __slots__ = ()
+
+    def _end(self, kind: type[OrbitError], how: str) -> bool:
+        return kind is not LeaseExpired and super()._end(kind, how)
 
 
 class WrittenEffects:
@@ -119,79 +157,161 @@ class WrittenEffects:
         """Return the effects whose outcomes may not be durable, because the activation ends."""
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
         effects = [effect for _, effect in self._effects]
         self._effects.clear()
         return effects
 
 
-class KeptEffects:
-    """The effects that wait for another execution, in one actor system.
+@dataclass(eq=False, slots=True)
+class _Kept:
+    """The kept effects of one actor.
 
     Attributes:
-        resume: begins an execution of each of these runs that has none. The actor system replaces it.
+        cell: the actor's last cell here.
+        keeper: lets the runs go on in that cell; None if the effects are strays.
     """
 
-    def __init__(self) -> None:
+    cell: Cell
+    presence: Presence
+    keeper: asyncio.Task[None] | None = None
+    by_run: dict[str, dict[AttemptKey, Effect]] = field(default_factory=dict)
+
+
+class KeptEffects:
+    """The effects that wait for another execution, in one actor system. The actor system replaces the attributes.
+
+    Args:
+        will_be_asked: returns whether any other home would ask this process for a stray.
+
+    Attributes:
+        resume: begins an execution of each of these runs that has none.
+        watchers: run from the first stray on, until no effect is kept.
+    """
+
+    def __init__(self, will_be_asked: Callable[[], bool]) -> None:
         self.resume: Callable[[Cell, list[str]], Awaitable[None]] | None = None
+        self.watchers: Sequence[Callable[[], Coroutine[Any, Any, None]]] = ()
         self.is_draining = False
+        self._will_be_asked = will_be_asked
         self._is_closed = False
-        #: By cell, by run, by key.
-        self._effects: dict[Cell, dict[str, dict[Hashable, Effect]]] = {}
-        self._keepers: dict[Cell, tuple[asyncio.Task[None], Presence]] = {}
+        self._by_actor: dict[AddressableReference, _Kept] = {}
+        self._watching: list[asyncio.Task[None]] = []
+        #: The loop time at which a lost lease has last ended an execution.
+        self._lease_lost_at = -math.inf
 
     def has(self, cell: Cell, run_id: str | None = None) -> bool:
-        """Return whether an actor has kept effects, of one run or of any."""
-        return cell in self._effects and (run_id is None or run_id in self._effects[cell])
-
-    def may_keep(self, cell: Cell) -> bool:
-        """Return whether an actor can go on here, as it is saved now."""
-        if self._is_closed or cell.shared.database is None:
+        """Return whether a cell stays for kept effects, of one run or of any."""
+        kept = self._by_actor.get(cell.reference) if self._by_actor else None
+        if kept is None or kept.keeper is None or kept.cell is not cell:
             return False
-        return cell.is_exclusive() and not cell.lifecycle.is_outdated
+        return (run_id is None or run_id in kept.by_run) and cell.is_exclusive()
 
-    def keep(self, cell: Cell, effects: Iterable[Effect]) -> None:
-        """Keep effects until their runs go on. `may_keep` must allow it."""
+    def of_run(self, actor: AddressableReference, run_id: str) -> dict[AttemptKey, Effect]:
+        """Return the effects of a run by their keys. They stay here."""
+        kept = self._by_actor.get(actor)
+        return {} if kept is None else kept.by_run.get(run_id, {})
+
+    def stray_runs(self) -> list[tuple[AddressableReference, str]]:
+        """Return the actor and the id of each run with strays."""
+        strays = [(actor, kept) for actor, kept in self._by_actor.items() if kept.keeper is None]
+        return [(actor, run_id) for actor, kept in strays for run_id in kept.by_run]
+
+    def has_lost_lease(self, actor: AddressableReference, run_id: str) -> bool:
+        """Return whether a lost lease explains that a run has lost its execution here."""
+        is_recent = asyncio.get_running_loop().time() - self._lease_lost_at < AFTERMATH
+        return is_recent or any(effect.has_lost_lease for effect in self.of_run(actor, run_id).values())
+
+    # ------------------------------------------------------------ keeping
+
+    def keep(self, cell: Cell, effects: Sequence[Effect], *, has_store_failed: bool) -> bool:
+        """Keep effects until their runs go on. Return False if nothing would take them."""
+        is_exclusive = cell.is_exclusive()
+        if not is_exclusive:
+            self._lease_lost_at = cell.loop.time()
+        stays = has_store_failed and is_exclusive and cell.shared.database is not None
+        if not effects or self._is_closed or cell.lifecycle.is_outdated or not (stays or self._may_stray(cell)):
+            return False
+
+        actor = cell.reference
+        kept = self._by_actor.get(actor)
+        if kept is None:
+            kept = _Kept(cell, _KeptPresence(cell, "interrupted runs", lambda: self._drop_all(actor)))
+            cell.shared.in_flight.add(kept.presence, is_begun=True)
+            self._by_actor[actor] = kept
+        kept.cell = cell
         for effect in effects:
             effect.is_detached = True
-            self._effects.setdefault(cell, {}).setdefault(effect.run_id, {})[effect.key] = effect
-        if cell in self._effects and cell not in self._keepers:
-            presence = Presence(cell, "interrupted runs", lambda: self._drop_all(cell))
-            cell.shared.in_flight.add(presence, is_begun=True)
-            keeper = Context().run(cell.shared.spawn, self._resume_runs(cell), f"resume the runs of {cell.reference}")
-            self._keepers[cell] = keeper, presence
+            of_run = kept.by_run.setdefault(effect.run_id, {})
+            if effect.key not in of_run or of_run[effect.key].error is not None:  # an attempt was put off
+                of_run[effect.key] = effect
+        if kept.keeper is None and stays:
+            kept.keeper = cell.shared.spawn(self._resume_runs(kept), f"resume the runs of {actor}")
+        elif kept.keeper is None or not is_exclusive:
+            self._let_stray(cell, effects)
+        return True
 
-    def take(self, cell: Cell, run_id: str) -> dict[Hashable, Effect]:
-        """Return the effects of a run by their keys. The caller must adopt or cancel each."""
-        if not self.has(cell, run_id):
-            return {}
-        effects = self._effects[cell].pop(run_id)
-        if not self._effects[cell]:
-            del self._effects[cell]
-            keeper, presence = self._keepers.pop(cell)
-            keeper.cancel()
-            cell.shared.in_flight.remove(presence)
-        return effects
+    def _may_stray(self, cell: Cell) -> bool:
+        return bool(cell.epoch) and self._will_be_asked()
 
-    def drop(self, cell: Cell, run_id: str) -> None:
-        """Cancel the effects of a run that does not go on here."""
-        for effect in self.take(cell, run_id).values():
-            effect.cancel()
+    def _let_stray(self, cell: Cell, effects: Iterable[Effect]) -> None:
+        for effect in effects:
+            effect.has_strayed = True
+            effect.has_lost_lease = not cell.is_exclusive()
+        if not self._watching:
+            self._watching = [cell.shared.spawn(watch(), "watch stray steps") for watch in self.watchers]
 
-    def _drop_all(self, cell: Cell) -> None:
-        for run_id in list(self._effects.get(cell, ())):
-            self.drop(cell, run_id)
-
-    async def _resume_runs(self, cell: Cell) -> None:
-        database = cell.shared.database
-        patient_until = cell.loop.time() + _RECOVERY_PATIENCE
-        while cell.mailbox.state is not MailboxState.CLOSED:
+    async def _resume_runs(self, kept: _Kept) -> None:
+        database = kept.cell.shared.database
+        now = kept.cell.loop.time
+        patient_until = now() + _RECOVERY_PATIENCE
+        while kept.cell.mailbox.state is not MailboxState.CLOSED and kept.cell.is_exclusive():
             is_explained = had_outage(database, AFTERMATH) or (database is not None and database.has_strangers)
-            may_resume = is_explained or self.is_draining or cell.loop.time() >= patient_until
+            may_resume = is_explained or self.is_draining or now() >= patient_until
             if may_resume and self.resume is not None:
                 with suppress(OrbitError):  # the actor is between two activations
-                    await self.resume(cell, list(self._effects[cell]))
+                    await self.resume(kept.cell, list(kept.by_run))
             await asyncio.sleep(_RESUME_PAUSE)
-        self._drop_all(cell)
+        kept.keeper = None
+        if self._may_stray(kept.cell):
+            self._let_stray(kept.cell, [effect for effects in kept.by_run.values() for effect in effects.values()])
+        else:
+            self._drop_all(kept.cell.reference)
+
+    # ------------------------------------------------------------ giving up
+
+    def take(self, actor: AddressableReference, run_id: str) -> dict[AttemptKey, Effect]:
+        """Return the effects of a run by their keys. The caller must adopt or cancel each."""
+        kept = self._by_actor.get(actor) if self._by_actor else None
+        if kept is None:
+            return {}
+        effects = kept.by_run.pop(run_id, {})
+        if not kept.by_run:
+            del self._by_actor[actor]
+            kept.cell.shared.in_flight.remove(kept.presence)
+            if kept.keeper is not None:
+                kept.keeper.cancel()
+        while self._watching and not self._by_actor:
+            self._watching.pop().cancel()
+        return effects
+
+    def cancel(self, actor: AddressableReference, effect: Effect) -> None:
+        """Cancel an effect, unless an execution has taken it meanwhile."""
+        effects = self.of_run(actor, effect.run_id)
+        if effects.get(effect.key) is effect:
+            effects.pop(effect.key).cancel()
+            if not effects:
+                self.take(actor, effect.run_id)
+
+    def drop(self, actor: AddressableReference, run_id: str) -> None:
+        """Cancel the effects of a run that does not go on."""
+        for effect in self.take(actor, run_id).values():
+            effect.cancel()
+
+    def _drop_all(self, actor: AddressableReference) -> None:
+        kept = self._by_actor.get(actor)
+        for run_id in [] if kept is None else list(kept.by_run):
+            self.drop(actor, run_id)
 
     def close(self) -> None:
         """Keep no more effects. The end of the drain cuts off those that are left."""

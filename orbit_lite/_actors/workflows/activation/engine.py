@@ -13,6 +13,7 @@ from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.runs.listing import RunLister
 from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.workflows.activation.effects import KeptEffects
+from orbit_lite._actors.workflows.activation.runners import Runners
 from orbit_lite._actors.workflows.activation.suspects import Suspects
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
@@ -54,7 +55,8 @@ class Engine:
         self.is_draining = False
         #: Nor does a caller wait here for a run.
         self.is_leaving = False
-        self.effects = KeptEffects()
+        self.runners = Runners()
+        self.effects = KeptEffects(lambda: self.runners.others is not None and self.has_runners())
         self.suspects = Suspects()
         #: Differs wherever the code of the workflows may.
         self.deploy = secrets.token_hex(4)

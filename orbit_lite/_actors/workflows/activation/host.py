@@ -25,12 +25,15 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.marks import run_call_name
+from orbit_lite._actors.runs.rows import RunRow, StepRow, full_name
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows.activation.contention import Contention
 from orbit_lite._actors.workflows.activation.effects import WrittenEffects
 from orbit_lite._actors.workflows.activation.engine import Engine
+from orbit_lite._actors.workflows.activation.runners import Question
 from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._runtime.futures import when_done
 from orbit_lite._runtime.wakeup import Wakeup
@@ -65,6 +68,8 @@ class RunHost(RunWriter):
         self.cell = cell
         self.loop = cell.loop
         self.turns = turns
+        #: What the rows of outside steps call this process; empty if nodes have no leases. See `runners`.
+        self.runner = engine.runners.own if cell.epoch else ""
         self.written_effects = WrittenEffects(turns)
         self.contention = Contention(cell.reference, engine.contended)
         #: They end with the activation.
@@ -212,6 +217,15 @@ class RunHost(RunWriter):
             delay = max(delay, min(age * _BACKLOG_BACKOFF, waiting_steps * _MAX_DELAY_PER_WAITING_STEP))
         self.schedule(run_call_name(run_id), now + delay, "recover", run_id)
 
+    # ------------------------------------------------------------ steps in other processes
+
+    def follow_step(self, run: RunRow, row: StepRow, tickets: list[Ticket | None], *, is_cancelled: bool) -> None:
+        """If another process runs a step that ends now, let the run's cleanup and these slots wait for the function."""
+        if self.runner and row.runner not in ("", self.runner):
+            key = full_name(run, row.kind, row.name, row.count), row.digest, row.attempts, row.spent
+            question = Question(self.reference, run.id, key, is_cancelled=is_cancelled)
+            self.engine.runners.follow(row.runner, question, [run.uid, *(ticket.id for ticket in tickets if ticket)])
+
     # ------------------------------------------------------------ the end of the activation
 
     def deactivate_if_unused(self) -> None:
@@ -227,11 +241,16 @@ class RunHost(RunWriter):
         with suppress(InvocationFailed):  # the commit has too many calls, so the run waits for its recovery
             self.turns.activation.record(self.wake(run_id, self.now(), is_computed=True))
 
+    def keep_written_effects(self) -> None:
+        """Keep the outcomes that may not become durable, because the activation ends."""
+        effects = self.written_effects.close()
+        commits = self.turns.commits
+        if effects and (commits.last is not None or not commits.is_alive):
+            self.engine.effects.keep(self.cell, effects, has_store_failed=not commits.is_alive)
+
     def close(self) -> None:
         """Give no more turns."""
         self.is_closed = True
-        effects = self.written_effects.close()
-        if effects and not self.turns.commits.is_alive and self.engine.effects.may_keep(self.cell):
-            self.engine.effects.keep(self.cell, effects)
+        self.keep_written_effects()
         self.before_turn.clear()
         self.tasks.cancel()

@@ -75,7 +75,7 @@ def keep_lending(host: RunHost, waiter: RunRow, awaited: Awaited) -> Future[None
 
     async def repeat() -> None:
         pause = _FIRST_OFFER if isinstance(awaited, tuple) else _FIRST_OFFER_BY_CALL
-        while not host.is_closed:
+        while True:  # the step may outlive its activation
             await asyncio.sleep(pause)
             pause = min(2 * pause, _MAX_OFFER_PAUSE)
             with suppress(OrbitError):

@@ -20,7 +20,6 @@ from orbit_lite._actors.queues.messages import TicketEvent, Wait
 from orbit_lite._actors.runs.links import CLAIM, Ticket
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import RunState
-from orbit_lite._actors.threads import Job
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._values.methods import Method
@@ -85,22 +84,28 @@ class Reports:
         if ticket in self._open:
             self._open[ticket].has_begun = True
 
-    def threads_of(self, ticket: Ticket) -> list[Job]:
-        """Return the functions that still work in a ticket's slot."""
-        return self._host.cell.shared.threads.of_steps(lambda step: ticket.id in step.tickets) if ticket.id else []
+    def threads_of(self, ticket: Ticket) -> list[asyncio.Future[None]]:
+        """Return the ends of the functions that still work in a ticket's slot, here or in another process."""
+        ticket_id = ticket.id
+        if not ticket_id:
+            return []
+        jobs = self._host.cell.shared.threads.of_steps(lambda step: ticket_id in step.tickets)
+        ends: list[asyncio.Future[None]] = [*self._host.engine.runners.late.get(ticket_id, ())]
+        ends += [job.released for job in jobs]
+        return ends
 
     def end(self, ticket: Ticket) -> None:
         """Free the slot of a ticket that its run no longer has, once its threads have ended or are given up."""
         batcher = self._host.engine.batcher
-        jobs = self.threads_of(ticket)
-        if not jobs:
+        ends = self.threads_of(ticket)
+        if not ends:
             batcher.notify(TicketEvent.END, ticket)
         elif ticket.id not in self.kept:
             self.kept.add(ticket.id)
-            batcher.spawn(self._end_after(ticket, jobs))
+            batcher.spawn(self._end_after(ticket, ends))
 
-    async def _end_after(self, ticket: Ticket, jobs: list[Job]) -> None:
-        await asyncio.wait([job.released for job in jobs])
+    async def _end_after(self, ticket: Ticket, ends: list[asyncio.Future[None]]) -> None:
+        await asyncio.wait(ends)
         self.kept.remove(ticket.id)
         self.end(ticket)
         self._host.deactivate_if_unused()

@@ -11,5 +11,6 @@ steering        cancels, terminates and resumes; `retrying` retries, with the ro
 stopping        lets a stop reach all descendants
 scheduler       times the schedules on each node; `schedules` is the side of their actors
 deploys         wakes the paused runs that other code may fit
+strays          answers for the steps whose actors have left this process
 delays          says whether load delays a run
 """

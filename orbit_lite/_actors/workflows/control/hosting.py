@@ -35,6 +35,7 @@ from orbit_lite._actors.workflows.control.cold import ColdCalls, arguments_of
 from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.starting import short_digest
 from orbit_lite._actors.workflows.control.strangers import saved_view, wait_for_steps
+from orbit_lite._actors.workflows.control.strays import Strays
 from orbit_lite._actors.workflows.execution.execution import Execution, Origin
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.messages import Stop
@@ -80,6 +81,7 @@ class Workflows:
     def __init__(self, engine: Engine, shared: Surroundings) -> None:
         self.engine = engine
         self.cold = ColdCalls(engine, shared)
+        self.strays = Strays(engine, shared)
         #: See `delays` and `strangers`.
         self.is_delayed = partial(is_delayed, shared, engine.deadlocks)
         self.wait_for_strangers = wait_for_steps

@@ -104,6 +104,9 @@ class Steering:
             how += f" after it had failed: {run.problem}"
         elif run.status in ENDED:
             return
+        if run.status is RunState.RUNNING and run.ticket is not None:
+            for row in await self._host.rows.steps(run):  # the turn may be rolled back, so the runner goes by the rows
+                self._host.follow_step(run, row, [run.ticket], is_cancelled=False)
         self._executions.stop_if_terminated(run.id)
         self._end_without_code(run, how)
 

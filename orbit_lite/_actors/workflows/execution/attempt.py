@@ -19,7 +19,6 @@ import builtins
 import logging
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -30,10 +29,11 @@ from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.runs.results import write_step_result
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent, StepState
-from orbit_lite._actors.threads import Job, Lane, StepJobs, current_step
+from orbit_lite._actors.threads import Lane, StepJobs, current_step
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workers import NoProcesses
 from orbit_lite._actors.workflows.activation.lending import keep_lending
+from orbit_lite._actors.workflows.activation.runners import Report
 from orbit_lite._actors.workflows.execution.old_nodes import WaitsForDeploy, needs_deploy
 from orbit_lite._actors.workflows.execution.progress import Progress
 from orbit_lite._actors.workflows.execution.starts import ChildNotStarted
@@ -77,6 +77,18 @@ class _Unsaved(SerializationError):
         return public
 
 
+class FailedElsewhere(Exception):
+    """The step's function has failed in another process. The text is its traceback there."""
+
+    def __init__(self, report: Report) -> None:
+        super().__init__(report.traceback)
+        self.report = report
+
+
+def _texts_of(error: BaseException) -> tuple[str, str]:
+    return (error.report.problem, error.report.error) if isinstance(error, FailedElsewhere) else texts_of(error)
+
+
 class StepAttempt(ABC):
     """The base of the kinds of attempts. `run` needs a task of its own.
 
@@ -98,7 +110,8 @@ class StepAttempt(ABC):
     _holds_actors = False
     _failed_at = 0
     _has_unsaved_result = False
-    _late_threads: Sequence[Job] = ()
+    #: The name of a function that has outlived its step, while the attempt waits for it.
+    _late_thread = ""
     _waits_for_child = False
 
     def __init__(self, progress: Progress, request: Request, step: Step, mark: int) -> None:
@@ -161,7 +174,7 @@ class StepAttempt(ABC):
         if holder.ticket or holder.parent:
             self.waits.lend = partial(keep_lending, host, holder)
         current_waits.set(self.waits)
-        self._jobs = StepJobs(request.name, request.function, self._limit, run.uid)
+        self._jobs = StepJobs(request.name, request.function, self._limit, run.uid, full_name=call.source[0])
         self._jobs.is_last = self._number > self._step.retries
         for ticket in (run.ticket, holder.ticket):
             if ticket is not None:
@@ -208,8 +221,8 @@ class StepAttempt(ABC):
         """For which child, thread or busy actor the step waits, if any."""
         if self._waits_for_child:
             return f"the {self.request} waits for the start of {self._progress.starts.awaited}"
-        if self._late_threads:
-            return f"the {self.request} waits for the thread of {self._late_threads[0]}, which still runs"
+        if self._late_thread:
+            return f"the {self.request} waits for the thread of {self._late_thread}, which still runs"
         if self._jobs.is_waiting:
             awaited = "worker process" if self._jobs.jobs[0].lane is Lane.WORKER else "thread"
             return f"the {self.request} waits for a {awaited}"
@@ -236,11 +249,12 @@ class StepAttempt(ABC):
 
     async def _wait_for_late_threads(self) -> bool:
         """Keep the cleanup of a cancelled run from overtaking its steps' threads. Return whether the step may begin."""
-        self._late_threads = await self._progress.late_threads()
-        if not self._late_threads:
+        late = await self._progress.late_threads()
+        if not late:
             return True
-        await asyncio.wait([job.released for job in self._late_threads])
-        self._late_threads = ()
+        self._late_thread = next(iter(late.values()))
+        await asyncio.wait(late)
+        self._late_thread = ""
         return self._is_wanted()
 
     async def _let_run_look(self) -> bool:
@@ -311,6 +325,20 @@ class StepAttempt(ABC):
             return TimeoutError(f"the {self.request} did not end in {self._seconds:g} s", retryable=False)
         return error
 
+    def _describe(self, raised: BaseException) -> Report:
+        """Return all that another process needs to save a failure. The exception itself could not travel whole."""
+        public = raised.as_public() if isinstance(raised, _Unsaved) else raised
+        told = self._as_told(public)
+        problem, error = texts_of(told)
+        return Report(
+            problem=problem,
+            error=error,
+            traceback=traceback_text(public),
+            exception=class_path(public),
+            is_worth_retry=self._number <= self._retries() and self._is_worth_retry(told),
+            has_unsaved_result=public is not raised,
+        )
+
     async def _fail(self, error: BaseException) -> None:
         if isinstance(error, _Unsaved):
             self._has_unsaved_result = True
@@ -356,7 +384,7 @@ class StepAttempt(ABC):
             self._keep_failure(row, f"it is tried again in {pause / 1000:.1f} s")
         else:
             row = self._outcome(StepEvent.FAIL)
-            row.problem, row.error = texts_of(error)
+            row.problem, row.error = _texts_of(error)
             row.calls = calls or []
             row.is_applied = is_applied
             self._ledger.date(request, row, self._failed_at)
@@ -377,8 +405,9 @@ class StepAttempt(ABC):
         )
         if not host.engine.is_upgraded():
             return
+        error = self._exception
         failure = Failure(
-            traceback_text(self._exception),
+            error.report.traceback if isinstance(error, FailedElsewhere) else traceback_text(error),
             ended=self._failed_at,
             attempt=self._number,
             spent=row.spent,
@@ -386,7 +415,7 @@ class StepAttempt(ABC):
             due=row.due,
             problem=row.problem,
             node=str(node_of(host.cell.shared.node_id)),
-            exception=class_path(self._exception),
+            exception=error.report.exception if isinstance(error, FailedElsewhere) else class_path(error),
         )
         host.rows.save_step_failure(run, row, failure)
 
@@ -407,6 +436,8 @@ class StepAttempt(ABC):
         return True
 
     def _is_worth_retry(self, error: BaseException) -> bool:
+        if isinstance(error, FailedElsewhere):
+            return error.report.is_worth_retry
         if isinstance(error, Misuse | NoProcesses):
             return False
         try:
@@ -427,7 +458,7 @@ class StepAttempt(ABC):
         row = self._ledger.row_for(self.request, StepEvent.POSTPONE)
         row.attempts = attempts
         row.due = due
-        row.problem, _ = texts_of(error)
+        row.problem, _ = _texts_of(error)
         row.calls = calls
         self._host.rows.save_step(run, row, self.request.row)
         self._row = row

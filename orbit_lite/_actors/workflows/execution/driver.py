@@ -132,6 +132,7 @@ class Driver:
             is_due = NEVER < due <= now
             if host.engine.is_draining and not ledger.unsaved:
                 if not tasks.attempts:
+                    await ledger.disown_steps()
                     break
                 await notifications.wait()
             elif (
@@ -154,10 +155,10 @@ class Driver:
 
     async def _hold_new_children(self) -> bool:
         """Let the children that clean up wait for late threads, as steps do. Return whether they have waited."""
-        jobs = await self.progress.late_threads() if any(map(_is_new_child, self._ledger.unsaved)) else []
-        if jobs:
-            await asyncio.wait([job.released for job in jobs])
-        return bool(jobs)
+        late = await self.progress.late_threads() if any(map(_is_new_child, self._ledger.unsaved)) else {}
+        if late:
+            await asyncio.wait(late)
+        return bool(late)
 
     def _write_rows(self) -> None:
         if CANCEL not in self._notifications.unread:  # it may have come meanwhile, and then no child must start
@@ -174,12 +175,14 @@ class Driver:
 
     def _adopt_effects(self) -> None:
         """Go on with the outside steps that the last execution has left, if the code waits for them."""
-        effects = self._host.engine.effects.take(self._host.cell, self._run.id)
+        effects = self._host.engine.effects.take(self._host.reference, self._run.id)
         if not effects:
             return
         steps = self._agenda.steps
         for _, _, step in steps:
             if step in self._ledger.replay.pending and step.row is not None and step.step.place is Place.OUTSIDE:
+                if self._host.runner not in ("", step.row.runner):  # it has begun elsewhere since
+                    continue
                 effect = effects.pop(self._ledger.attempt_of(step), None)
                 if effect is not None:
                     self._tasks.effects[step] = effect
@@ -232,7 +235,7 @@ class Driver:
                 continue
             if step in with_effect:
                 self.progress.interrupted.add(step)
-            self._tasks.cancel_attempt(step)
+            self.progress.cancel_attempt(step)
             self._agenda.add(step)
 
     async def end_attempts(self) -> None:

@@ -173,7 +173,7 @@ class Execution:
     async def _live(self) -> None:
         host = self._host
         in_flight = host.cell.shared.in_flight
-        presence = Presence(host.cell, f"run {self._run_id}", self.tasks.stop)
+        presence = Presence(host.cell, f"run {self._run_id}", self.tasks.let_go)
         in_flight.add(presence, is_begun=True)
         try:
             rows: list[StepRow] = []
@@ -191,7 +191,7 @@ class Execution:
                     rows = []
                     self.notifications.unread[CANCEL] = None
             if not self.tasks.is_stopped:
-                host.engine.effects.drop(host.cell, self._run_id)  # no driver has wanted them
+                host.engine.effects.drop(host.reference, self._run_id)  # no driver has wanted them
         except OrbitError:
             self.tasks.fail()
             raise
@@ -221,7 +221,7 @@ class Execution:
                 self._leave()
                 return False
             await accept_if_cancelled(host, run, rows)
-        if self._origin is Origin.LOST and not self._is_loss_explained():
+        if self._origin is Origin.LOST and not self._is_loss_explained(rows):
             next_number = _next_number(run, rows)
             if await self._is_behind_suspect(run, next_number):  # it does not run, so the next crash is not its loss
                 return True
@@ -263,9 +263,12 @@ class Execution:
             return False
         return run.id in await database.runs_of_strangers(self._host.reference)
 
-    def _is_loss_explained(self) -> bool:
-        """Return whether the database has ended the last execution, so that the run is under no suspicion."""
+    def _is_loss_explained(self, rows: Sequence[StepRow]) -> bool:
+        """Return whether the database or a lease has ended the last execution, so the run is under no suspicion."""
         host = self._host
+        is_runner = host.runner and any(row.runner == host.runner for row in rows)
+        if is_runner and host.engine.effects.has_lost_lease(host.reference, self._run_id):
+            return True
         database = host.cell.shared.database
         if database is not None and database.has_strangers and host.engine.effects.has(host.cell, self._run_id):
             return True

@@ -90,7 +90,7 @@ class Executions:
         execution = self.by_run.pop(run_id, None)
         if execution is not None:
             execution.stop()
-        self._host.engine.effects.drop(self._host.cell, run_id)
+        self._host.engine.effects.drop(self._host.reference, run_id)
         return execution
 
     def stop_if_terminated(self, run_id: str) -> None:
@@ -113,7 +113,7 @@ class Executions:
             if not self._host.turns.commits.is_alive:
                 execution.tasks.fail()
                 continue
-            execution.stop()
+            execution.tasks.let_go()
             if not execution.is_parked:
                 self._host.hand_over(run_id)
         self.by_run.clear()

@@ -35,6 +35,7 @@ _COMPLETE: Final = StepEvent.COMPLETE
 _STEP: Final = StepKind.STEP
 _CHILD: Final = StepKind.CHILD
 _PATCH: Final = StepKind.PATCH
+_OUTSIDE: Final = Place.OUTSIDE
 
 #: A new row, and the row that it replaces.
 _RowChange = tuple[StepRow, StepRow | None]
@@ -51,8 +52,8 @@ class Ledger:
         #: The outcomes that have their numbers, and that the code has not got. The row is None until its commit is
         #: decided. The request is None for the run's cancellation.
         self.line: dict[Request | None, StepRow | None] = OrderedDict()
-        #: The results of outside steps, as JSON text, until they get their numbers.
-        self.results: list[tuple[Request, str]] = []
+        #: The results of outside steps, as JSON text with its stamp, until they get their numbers.
+        self.results: list[tuple[Request, str, str]] = []
         #: The requests that need a row: with their `outcome` if they have one, and else as started or cancelled.
         self.unsaved: list[Request] = []
         #: A wait or sleep that needs no row for as long as it is the only request.
@@ -170,9 +171,9 @@ class Ledger:
 
     def deliver(self) -> None:
         """Give the results their numbers, and give the replay the outcomes whose time has come."""
-        for step, result in self.results:
+        for step, result, stamp in self.results:
             if step.row is not None and step in self.replay.pending:
-                self._complete(step, step.row, result)
+                self._complete(step, step.row, result, stamp)
         self.results.clear()
         while self.line:
             request, row = next(iter(self.line.items()))
@@ -182,17 +183,18 @@ class Ledger:
             self._delayed = range(row.at, self.host.now())
             self.replay.offer(request, row)
 
-    def _complete(self, step: Request, earlier: StepRow, result: str) -> None:
+    def _complete(self, step: Request, earlier: StepRow, result: str, stamp: str) -> None:
         """Make the outcome of an outside step."""
         if earlier is self._newest and earlier.number == self.next_number - 1 and not earlier.is_added:
             outcome = earlier
             outcome.status = STEP_TRANSITIONS[earlier.status][_COMPLETE]
             outcome.at = self.host.now()
+            outcome.runner = ""
         else:
             outcome = self.row_for(step, _COMPLETE)
         outcome.attempts = earlier.attempts + 1
         outcome.result, _, outcome.notes = result.partition("\n")
-        outcome.stamp = "" if step.form is None else step.form.stamp()
+        outcome.stamp = stamp
         step.outcome = outcome
         self.unsaved.append(step)
         if self.line:
@@ -288,6 +290,23 @@ class Ledger:
             self.host.rows.save_step(self.run, *self._renew_row(self.lone, _START))
         self.lone = None
 
+    def write_runner(self, row: StepRow, runner: str) -> None:
+        """Let the row of an open step name another process, or none."""
+        row.runner = runner
+        self.host.rows.save_step(self.run, row, None)
+
+    async def disown_steps(self) -> None:
+        """Save that this process runs no step, so that the next home need not ask it. No attempt may be under way."""
+        own = self.host.runner
+        rows = [step.row for step in self.replay.pending if own and step.row is not None and step.row.runner == own]
+
+        def write() -> None:
+            for row in rows[: _MAX_BYTES_PER_TURN // _BYTES_PER_ROW]:
+                self.write_runner(row, "")
+
+        if rows:
+            await self.host.save(write)
+
     def _start_child(self, request: Request) -> _RowChange:
         row, earlier = self._renew_row(request, _START)
         retry = None if earlier is None else earlier.retry
@@ -315,6 +334,8 @@ class Ledger:
                 row.attempts = 1  # so release 0.3.0 pauses the run, instead of going past the queue
             elif request.kind is StepKind.CHILD and (earlier is not None or event is _START):
                 row.child = self.child_of(request)  # a child that is cancelled before its first row never starts
+        elif event is _START and request.step.place is _OUTSIDE and not self.host.engine.is_draining:
+            row.runner = self.host.runner
         request.row = row
         self._newest = row if earlier is None else None
         return row, earlier

@@ -1,20 +1,26 @@
 """An attempt at a step whose effect is outside the cluster: any function that is no method of an actor.
 
 It runs beside the actor, and holds no turn. Its result is saved afterwards, so a crash in between repeats it.
+The function begins only in the process that the step's saved row names; see `activation.runners`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import inspect
+from collections.abc import Callable
 from functools import partial
 from typing import cast
 
+from orbit_lite._actors.calls.outages import is_answer
+from orbit_lite._actors.runs.rows import StepRow
 from orbit_lite._actors.threads import Lane, NotBegun
 from orbit_lite._actors.workflows.activation.effects import Effect
-from orbit_lite._actors.workflows.execution.attempt import StepAttempt
+from orbit_lite._actors.workflows.activation.runners import Question
+from orbit_lite._actors.workflows.execution.attempt import FailedElsewhere, StepAttempt
+from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
 from orbit_lite._runtime.django import AsyncStep
-from orbit_lite.errors import InvocationFailed
+from orbit_lite.errors import InvocationFailed, OrbitError, has_met_outage
 
 
 class OutsideAttempt(StepAttempt):
@@ -22,33 +28,99 @@ class OutsideAttempt(StepAttempt):
 
     #: The JSON text of the step's result.
     _result: str | None = None
-    #: The call of the function that this attempt has begun, if the node has a database.
+    #: The call of the function that this attempt has begun, if the node has a database or a lease.
     _effect: Effect | None = None
+    #: The stamp of a result that another process has written.
+    _stamp: str | None = None
+    _waits_for_runner = False
+    _is_saving = False
 
     async def _perform(self) -> None:
         interrupted = self._progress.interrupted
         if self.request in interrupted:  # the code has chosen to wait for the step only since then
             interrupted.remove(self.request)
             raise InvocationFailed(f"the run's cancellation has interrupted the {self.request}")
-        if self._host.cell.shared.database is None:
+        own = self._host.runner
+        if not own and self._host.cell.shared.database is None:
             await self._call_function()
             return
         effect = self._progress.tasks.effects.get(self.request)
-        if effect is None or not effect.has_begun:
+        row = self.request.row
+        if effect is not None and effect.has_begun:
+            await self._adopt(effect)
+        elif not own or row is None or row.runner == own:
             await self._begin_effect()
         else:
-            await self._adopt(effect)
+            if row.runner:
+                await self._take_outcome(row.runner)
+            if self._result is None and await self._become_runner(row):
+                await self._begin_effect()
+
+    @property
+    def problem(self) -> str:
+        if self._waits_for_runner:
+            return f"the {self.request} has begun on another node, and waits for its outcome there"
+        return super().problem
+
+    async def _take_outcome(self, runner: str) -> None:
+        """Wait while another process runs the function. Take its result or raise its failure, if it has either."""
+        host = self._host
+        run = self._ledger.run
+        question = Question(host.reference, run.id, self._ledger.attempt_of(self.request))
+        self.has_outside_effect = True
+        self._waits_for_runner = True
+        report = await host.engine.runners.ask(runner, question)
+        if report.has_lost_lease and run.losses:  # so the run has not ended that node
+            run.losses -= 1
+            host.engine.suspects.leave(self._progress.tasks)
+            await self._save(partial(host.rows.save, run))
+        if report.is_running:
+            report = await host.engine.runners.outcome(runner, question)
+        self._waits_for_runner = False
+
+        if report.problem:
+            self.waits.has_met_outage = report.has_met_outage
+            self.request.has_read_key |= report.has_read_key
+            self._has_unsaved_result = report.has_unsaved_result
+            raise FailedElsewhere(report)
+        if report.result:
+            self._result = report.result
+            self._stamp = report.stamp
+        else:
+            self.has_outside_effect = False
+
+    async def _become_runner(self, row: StepRow) -> bool:
+        """Let the step's row name this process. Return whether the step may begin."""
+        own = self._host.runner
+
+        def write() -> None:
+            if self.request.row is row and self._is_wanted():
+                self._ledger.write_runner(row, own)
+
+        await self._save(write)
+        return row.runner == own and self._is_wanted()
+
+    async def _save(self, write: Callable[[], None]) -> None:
+        self._is_saving = True
+        await self._host.save(write, is_durable=True)
+        self._is_saving = False
 
     async def _begin_effect(self) -> None:
         """Call the function so that its outcome can reach another execution."""
         effect = Effect(self._ledger.run.id, self._ledger.attempt_of(self.request), asyncio.current_task())
         effect.has_begun = self._step.is_async
+        effect.form = self.request.form
         self._effect = effect
         self._progress.tasks.effects[self.request] = effect
         try:
             await self._call_function()
         except BaseException as error:
             effect.error = self._as_told(error)
+            effect.describe = partial(self._describe, error)
+            self.waits.has_met_outage |= has_met_outage(error)
+            # The requests of a worker process show only in its exception.
+            refusals = [link for link in chain_of(error) if isinstance(link, OrbitError) and not is_answer(link)]
+            effect.has_failed_request = self.waits.has_failed_request or bool(refusals)
             raise
         finally:
             effect.task = None
@@ -61,7 +133,7 @@ class OutsideAttempt(StepAttempt):
         self.has_outside_effect = True
         if effect.task is not None:
             await asyncio.wait([effect.task])
-        self.waits.has_met_outage = effect.has_met_outage
+        self.waits.has_met_outage = effect.is_excused
         self.request.has_read_key |= effect.has_read_key
         if effect.error is not None:
             raise effect.error
@@ -114,7 +186,7 @@ class OutsideAttempt(StepAttempt):
             return await result
 
     def _is_own(self, error: BaseException) -> bool:
-        return True
+        return not self._is_saving
 
     async def _fail(self, error: BaseException) -> None:
         if self._effect is None or not self._effect.is_detached:
@@ -123,5 +195,8 @@ class OutsideAttempt(StepAttempt):
     def report(self) -> None:
         if self._result is None:
             super().report()
-        else:
-            self._ledger.results.append((self.request, self._result))
+            return
+        if self._stamp is None:
+            form = self.request.form
+            self._stamp = "" if form is None else form.stamp()
+        self._ledger.results.append((self.request, self._result, self._stamp))

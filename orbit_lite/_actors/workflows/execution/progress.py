@@ -33,7 +33,6 @@ from typing import Final
 
 from orbit_lite._actors.runs.rows import StepRow
 from orbit_lite._actors.runs.states import StepKind, StepState
-from orbit_lite._actors.threads import Job
 from orbit_lite._actors.workflows.activation.services import Services
 from orbit_lite._actors.workflows.execution.ending import Ending
 from orbit_lite._actors.workflows.execution.ledger import Ledger
@@ -41,6 +40,7 @@ from orbit_lite._actors.workflows.execution.notifications import Notifications
 from orbit_lite._actors.workflows.execution.starts import ChildStarts
 from orbit_lite._actors.workflows.execution.tasks import RunTasks
 from orbit_lite._actors.workflows.execution.waiting import Waiting
+from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
 from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._actors.workflows.stops import STOPPED
 from orbit_lite._runtime.futures import when_done
@@ -141,15 +141,23 @@ class Progress:
 
     def cancel_attempt(self, request: Request) -> None:
         """Cancel the attempt at a step, unless it may have taken effect in the cluster."""
-        if request not in self.ledger.line:
-            self.tasks.cancel_attempt(request)
+        if request in self.ledger.line:
+            return
+        self.tasks.cancel_attempt(request)
+        row = request.row
+        if row is not None and row.runner:
+            run = self.ledger.run
+            self._host.follow_step(run, row, [run.ticket, slot_holder(request, run).ticket], is_cancelled=True)
 
-    async def late_threads(self) -> list[Job]:
-        """Return the functions that have outlived their steps, and whose grace lasts."""
-        jobs = self._host.cell.shared.threads.of_steps(lambda step: step.run == self.ledger.run.uid)
+    async def late_threads(self) -> dict[asyncio.Future[None], str]:
+        """Return the ends of the functions that have outlived their steps and whose grace lasts, with their names."""
+        uid = self.ledger.run.uid
+        jobs = self._host.cell.shared.threads.of_steps(lambda step: step.run == uid)
         if jobs:
             await asyncio.sleep(0)  # the attempts that were just cancelled abandon their jobs
-        return [job for job in jobs if job.is_abandoned]
+        late = {job.released: str(job) for job in jobs if job.is_abandoned}
+        late.update(dict.fromkeys(self._host.engine.runners.late.get(uid, ()), "a step on another node"))
+        return late
 
     # ------------------------------------------------------------ the commit of a step's transaction
 

@@ -34,7 +34,7 @@ class RunTasks:
         self.is_stopped = False
         #: The task of each step whose attempt has not ended, and was not cancelled.
         self.attempts: dict[Request, asyncio.Task[None]] = {}
-        #: With a database, the effect of each outside step whose outcome is not written yet.
+        #: With a database or a lease, the effect of each outside step whose outcome is not written yet.
         self.effects: dict[Request, Effect] = {}
 
     def spawn(self, work: Callable[..., Awaitable[None]], context: Context, *arguments: object) -> asyncio.Task[None]:
@@ -78,16 +78,19 @@ class RunTasks:
             self._host.written_effects.add(effect)
 
     def fail(self) -> None:
-        """End the execution, because it or its activation cannot go on. If the database is why, keep its effects."""
+        """End the execution, because it or its activation cannot go on."""
         host = self._host
-        kept = host.engine.effects
-        is_for_database = not host.turns.commits.is_alive or had_outage(host.cell.shared.database, AFTERMATH)
-        if self.effects and is_for_database and kept.may_keep(host.cell):
-            begun = [effect for effect in self.effects.values() if effect.has_begun]
+        self.let_go(
+            has_store_failed=not host.turns.commits.is_alive or had_outage(host.cell.shared.database, AFTERMATH)
+        )
+
+    def let_go(self, *, has_store_failed: bool = False) -> None:
+        """End the execution, and keep its effects if the next execution can take them."""
+        begun = [effect for effect in self.effects.values() if effect.has_begun]
+        if self._host.engine.effects.keep(self._host.cell, begun, has_store_failed=has_store_failed):
             for effect in begun:
                 if effect.task is not None:
                     self._all.pop(effect.task, None)
-            kept.keep(host.cell, begun)
             self.effects.clear()
         self.stop()
 

@@ -14,11 +14,12 @@ from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.subscriptions.subscription import follow
 from orbit_lite._actors.transactions.coordinator import State
+from orbit_lite._actors.workflows.activation.runners import Question, Report
 from orbit_lite._store.machine import RecordsMachine
 from orbit_lite._two_phase.driver import TwoPhaseCommit
 from orbit_lite._two_phase.ports import Resource
 from orbit_lite.actors import ActorRegistry
-from orbit_lite.errors import OrbitError, from_description
+from orbit_lite.errors import ConnectError, OrbitError, from_description
 from orbit_lite.model import (
     AddressableReference,
     Attempt,
@@ -257,6 +258,26 @@ class Calls:
         """See `Probation`."""
         return await self._ask_briefly(node_id, lambda member: member.wiring.hosting.probation.verdict(life, mark))
 
+    def own_address(self) -> str:
+        """See OtherRunners."""
+        return self._member.node_id.key
+
+    async def ask_runner(self, address: str, question: Question) -> Report:
+        """See OtherRunners."""
+        try:
+            return await self._ask(
+                NodeId(address), lambda member: member.report_step(question), question.hold + _REQUEST_TIMEOUT
+            )
+        except ConnectError:  # its port is closed
+            return Report()
+
+    async def reach_peer(self, timeout: float) -> None:
+        """See OtherRunners."""
+        peers = [NodeId(name) for name in self._network.hosts if name != self._member.node_id.key]
+        probes = [self._ask(peer, lambda _: asyncio.sleep(0), timeout) for peer in peers]
+        if probes and all(await asyncio.gather(*probes, return_exceptions=True)):
+            raise ConnectError("no other member answers")
+
     def forget(self, node_id: NodeId) -> None:
         """See Peers. Calls to a dead node fail by themselves."""
         self.on_gone()
@@ -312,6 +333,10 @@ class Member(LocalNode):
 
         self.process.spawn(move(), "move actors")
 
+    async def report_step(self, question: Question) -> Report:
+        """Answer as `StepsService` does."""
+        return await self.actors._workflows.load().strays.report(question)
+
     def retry_parked(self) -> None:
         """Retry the scheduled calls that were given up, as an operator does."""
 
@@ -327,6 +352,7 @@ class Member(LocalNode):
         calls = self.calls
         host = partial(Hosting, peers=calls, coordinators=calls, ask_verdict=calls.ask_verdict, members=tuple)
         self.wiring = Wiring(self, host, raft, sender=calls)
+        self.actors._workflows.engine.runners.others = calls
         probation = self.wiring.hosting.probation
         probation.inherit(*self._evidence())
         self._evidence = probation.evidence

@@ -1,0 +1,175 @@
+"""Asks the *runner* of an outside step: the process that has begun the step, and that the step's row names.
+
+A lease is for actors. A step's function belongs to its runner, and goes on when its actor leaves; see `effects`. So the
+actor's next home asks the runner, and takes the outcome. It begins the step again only if the runner does not have it,
+is gone, or has been silent for `Runners.patience`. A wrong guess only repeats a step: no runner saves anything.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from contextvars import Context
+from functools import cached_property
+from typing import Final, NamedTuple, Protocol, TypeVar
+
+from orbit_lite.background import Tasks, create_task
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference
+
+_Result = TypeVar("_Result")
+
+#: The ticks in `Runners.patience`.
+_TICKS: Final = 30
+#: Ticks for which a runner holds a question while the function runs.
+_HOLD_TICKS: Final = 4
+
+#: See `Ledger.attempt_of`.
+AttemptKey = tuple[str, str, int, int]
+
+
+class Question(NamedTuple):
+    """What a home asks a runner.
+
+    Attributes:
+        life: the `Runners.life` of the runner that is meant.
+        hold: seconds for which the answer may wait for the function's end.
+        is_cancelled: the run's code no longer waits for the step.
+    """
+
+    actor: AddressableReference
+    run_id: str
+    key: AttemptKey
+    life: str = ""
+    hold: float = 0.0
+    is_cancelled: bool = False
+
+
+class Report(NamedTuple):
+    """What a runner says of an attempt. It knows none unless that runs, has a `result` or has a `problem`."""
+
+    is_running: bool = False
+    #: See `KeptEffects.has_lost_lease`.
+    has_lost_lease: bool = False
+    #: These four are as in `StepRow`. The runner's code has made them, and the home may have other code.
+    result: str = ""
+    stamp: str = ""
+    problem: str = ""
+    error: str = ""
+    #: These two are as in `Failure`.
+    traceback: str = ""
+    exception: str = ""
+    is_worth_retry: bool = False
+    has_unsaved_result: bool = False
+    has_met_outage: bool = False
+    has_read_key: bool = False
+
+
+class OtherRunners(Protocol):
+    """The way to the other processes of the cluster."""
+
+    def own_address(self) -> str:
+        """Return the text by which the others find this process."""
+
+    async def ask_runner(self, address: str, question: Question) -> Report:
+        """Return a runner's answer; an empty Report if it is known to be gone. Raises OrbitError for silence."""
+
+    async def reach_peer(self, timeout: float) -> None:
+        """Return once another member has answered, or at once if there is none. Raises OrbitError."""
+
+
+class Runners:
+    """This process as a runner, and its questions to the others. A node sets `others` and `patience`."""
+
+    def __init__(self) -> None:
+        self.others: OtherRunners | None = None
+        #: Seconds of silence after which a runner counts as gone.
+        self.patience = 30.0
+        #: Tells this actor system from all others, also after a restart.
+        self.life = secrets.token_hex(6)
+        #: By the uid of a run or the id of a ticket, the tasks that wait for its functions in other processes.
+        self.late: dict[str, list[asyncio.Task[None]]] = {}
+        self._tasks = Tasks()
+
+    @cached_property
+    def own(self) -> str:
+        """This process, as a step's row names it; empty if nobody could ask it."""
+        return "" if self.others is None else f"{self.life} {self.others.own_address()}"
+
+    @property
+    def tick(self) -> float:
+        """The seconds in which silence is counted."""
+        return self.patience / _TICKS
+
+    @property
+    def hold(self) -> float:
+        """The `Question.hold` of a home that knows that the function runs."""
+        return _HOLD_TICKS * self.tick
+
+    async def ask(self, runner: str, question: Question) -> Report:
+        """Return what a runner says. A runner that is gone, or silent for too long, knows nothing."""
+        others = self.others
+        if others is None:
+            return Report()
+        life, _, address = runner.partition(" ")
+        question = question._replace(life=life)
+        # A runner that is cut off notices that within a tick, and must be the first to lose its patience.
+        seconds = question.hold + self.patience + 2 * self.tick
+        with suppress(TimeoutError):
+            return await self.patiently(lambda: others.ask_runner(address, question), seconds)
+        return Report()
+
+    async def outcome(self, runner: str, question: Question) -> Report:
+        """Like `ask`, but wait while the function runs."""
+        while True:
+            report = await self.ask(runner, question._replace(hold=self.hold))
+            if not report.is_running:
+                return report
+
+    def follow(self, runner: str, question: Question, owners: list[str]) -> None:
+        """List a function in `late` until it has ended, because its step ends first. owners: its keys there."""
+
+        async def wait() -> None:
+            try:
+                await self.outcome(runner, question)
+            finally:
+                for owner in owners:
+                    self.late[owner].remove(task)
+                    if not self.late[owner]:
+                        del self.late[owner]
+
+        task = self._tasks.spawn(wait(), f"wait for a step of {question.actor} on another node")
+        for owner in owners:
+            self.late.setdefault(owner, []).append(task)
+
+    async def patiently(self, request: Callable[[], Awaitable[_Result]], seconds: float) -> _Result:
+        """Repeat a request while it raises OrbitError. Raises TimeoutError after so many seconds without an answer.
+
+        A pause of this process does not count, since no answer could reach it meanwhile.
+        """
+
+        async def repeat() -> _Result:
+            while True:
+                with suppress(OrbitError):
+                    return await request()
+                await asyncio.sleep(self.tick / 2)
+
+        now = asyncio.get_running_loop().time
+        task = create_task(repeat(), name="ask another runner", context=Context())
+        try:
+            while seconds > 0:
+                began = now()
+                await asyncio.wait([task], timeout=self.tick)
+                if task.done():
+                    return task.result()
+                seconds -= min(now() - began, 2 * self.tick)
+            raise TimeoutError
+        finally:
+            task.cancel()
+
+    def close(self) -> None:
+        """Wait for no more functions."""
+        for task in self._tasks.running:
+            task.cancel()

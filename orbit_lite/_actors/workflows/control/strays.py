@@ -1,0 +1,162 @@
+"""Looks after the *strays* of a process: the kept effects whose actors have left it; see `activation.effects`.
+
+The actor's next home asks for a stray's outcome; see `activation.runners`. A stray ends in one of three ways:
+
+    its home cancels it
+    its step's saved row no longer names this process: the outcome is saved, or the step has begun elsewhere
+    this process has reached nobody for so long that the step may begin elsewhere
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from typing import Final, cast
+
+from orbit_lite._actors.calls.cell import Surroundings
+from orbit_lite._actors.runs.reading import saved_run, saved_steps
+from orbit_lite._actors.runs.rows import full_name
+from orbit_lite._actors.runs.states import RunState
+from orbit_lite._actors.threads import Lane
+from orbit_lite._actors.workflows.activation.effects import Effect
+from orbit_lite._actors.workflows.activation.engine import Engine
+from orbit_lite._actors.workflows.activation.runners import Question, Report
+from orbit_lite._actors.workflows.control.actor_runs import runs_in
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import AddressableReference, Records
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: After reading the rows of all strays, the process rests for this multiple of the time that the reading took.
+_REST: Final = 3
+
+
+class Strays:
+    """The strays of one actor system."""
+
+    def __init__(self, engine: Engine, shared: Surroundings) -> None:
+        self._engine = engine
+        self._kept = engine.effects
+        self._runners = engine.runners
+        self._shared = shared
+        engine.effects.watchers = (self._watch_rows, self._watch_contact)
+
+    # ------------------------------------------------------------ for their homes
+
+    def is_at_home(self, actor: AddressableReference) -> bool:
+        """Return whether an actor may run here, so that no other member can want its steps."""
+        return self._shared.ownership.epoch_of(actor) is not None
+
+    async def report(self, question: Question) -> Report:
+        """Answer a question."""
+        if question.life != self._runners.life:
+            return Report()
+        actor = question.actor
+        run_id = question.run_id
+        self._end_lost_execution(actor, run_id)
+        name, _, *numbers = question.key
+        ends: list[asyncio.Future[None]] = []
+        for effect in list(self._kept.of_run(actor, run_id).values()):
+            if effect.key[0] != name or list(effect.key[2:]) != numbers:
+                continue
+            if question.is_cancelled or effect.key != question.key:  # the code may ask for other arguments by now
+                self._kept.cancel(actor, effect)
+            if effect.task is not None:
+                ends.append(effect.task)
+                await asyncio.sleep(0)  # if it is cancelled, it abandons its threads
+
+        effect_now = self._kept.of_run(actor, run_id).get(question.key)
+        if effect_now is None:
+            ends += self._late_threads(name)
+        if ends and question.hold:
+            await asyncio.wait(ends, timeout=min(question.hold, self._runners.patience))
+
+        effect_now = self._kept.of_run(actor, run_id).get(question.key)
+        if effect_now is None:
+            report = Report(is_running=bool(self._late_threads(name)) or not all(end.done() for end in ends))
+        else:
+            report = effect_now.report()
+        return report._replace(has_lost_lease=self._kept.has_lost_lease(actor, run_id))
+
+    def _end_lost_execution(self, actor: AddressableReference, run_id: str) -> None:
+        """After a pause, a question may come before the node has ended the actors of its lost lease."""
+        cell = self._shared.cells.get(actor)
+        runs = None if cell is None or cell.is_exclusive() else runs_in(cell)
+        if runs is None:
+            return
+        runs.host.keep_written_effects()
+        execution = runs.executions.by_run.get(run_id)
+        if execution is not None:
+            execution.tasks.let_go()
+
+    def _late_threads(self, name: str) -> list[asyncio.Future[None]]:
+        """Return the ends of the threads and workers that have outlived a step. name: its `full_name`."""
+        jobs = self._shared.threads.of_steps(lambda step: step.full_name == name)
+        return [job.released for job in jobs if job.is_abandoned]
+
+    # ------------------------------------------------------------ their rows
+
+    async def _watch_rows(self) -> None:
+        now = asyncio.get_running_loop().time
+        rest = 0.0
+        while True:
+            await asyncio.sleep(max(self._runners.tick, min(rest, self._runners.patience)))
+            rest = 0.0
+            for actor, run_id in self._kept.stray_runs():
+                began = now()
+                if self._shared.ownership.permit() is not None:
+                    with suppress(OrbitError):
+                        await self._cancel_unwanted(actor, run_id)
+                        rest += _REST * (now() - began)
+                    await asyncio.sleep(0)
+
+    async def _cancel_unwanted(self, actor: AddressableReference, run_id: str) -> None:
+        """Cancel the strays of a run for which no home will ask. Raises OrbitError."""
+        records = cast(Records, self._shared.records)
+        effects = list(self._kept.of_run(actor, run_id).values())  # later effects may be newer than the rows
+        run = await saved_run(records, actor, run_id)
+        wanted = set()
+        if run is not None and run.status is RunState.RUNNING and self._engine.has_runners():
+            async for row in saved_steps(records, actor, run):
+                if row.runner == self._runners.own:
+                    wanted.add(full_name(run, row.kind, row.name, row.count))
+        for effect in effects:
+            if effect.key[0] not in wanted:
+                self._kept.cancel(actor, effect)
+
+    # ------------------------------------------------------------ a node that is cut off
+
+    async def _watch_contact(self) -> None:
+        runners = self._runners
+        while True:
+            try:
+                await runners.patiently(self._reach_anyone, runners.patience)
+            except TimeoutError:
+                self._end_functions()
+            await asyncio.sleep(runners.tick)
+
+    async def _reach_anyone(self) -> None:
+        """Raise OrbitError unless the node has a lease, reaches a peer, or has no peers."""
+        others = self._runners.others
+        if others is not None and self._shared.ownership.permit() is None:
+            await others.reach_peer(self._runners.hold)
+
+    def _end_functions(self) -> None:
+        """Cancel the coroutines and workers. Nothing stops a thread, so its outcome may as well be kept."""
+        jobs = self._shared.threads.of_steps(lambda _: True)
+        on_threads = {job.step.full_name for job in jobs if job.step is not None and job.lane is Lane.STEP}
+        ended: list[tuple[AddressableReference, Effect]] = [
+            (actor, effect)
+            for actor, run_id in self._kept.stray_runs()
+            for effect in self._kept.of_run(actor, run_id).values()
+            if effect.task is not None and effect.key[0] not in on_threads
+        ]
+        for actor, effect in ended:
+            self._kept.cancel(actor, effect)
+        if ended:
+            _log.warning(
+                "%d steps are cancelled, and will run again: this node has reached nobody for %g s",
+                len(ended),
+                self._runners.patience,
+            )

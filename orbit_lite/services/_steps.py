@@ -1,0 +1,160 @@
+"""`orbit.lite.Steps`: carries the questions of `activation.runners`.
+
+A runner may have left the directory with its lease, so a step's row has its address. A copy of the data has these rows
+too, and must neither take nor cancel the steps of its original. The marks of `actors._marks` tell the two apart.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import Final
+
+from orbit_lite._actors.workflows.activation.runners import Question, Report
+from orbit_lite._actors.workflows.control.loading import LazyWorkflows
+from orbit_lite.background import create_task
+from orbit_lite.errors import ConnectError, OrbitError, Status
+from orbit_lite.model import NodeId, NodeInfo
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model.shards import node_of
+from orbit_lite.rpc import Channel, ConnectionPool, current_call
+from orbit_lite.services.actors._marks import Marks
+from orbit_lite.services.callers import addressed_to, check_node
+from orbit_proto.orbit import lite
+
+#: With these, something else answers at a runner's address: an earlier release, fewer shards, or another cluster.
+_REPLACED: Final = (Status.UNIMPLEMENTED, Status.NOT_FOUND, Status.FAILED_PRECONDITION, Status.PERMISSION_DENIED)
+#: Characters of a Raft group's founding in an address.
+_FOUNDING_SIZE: Final = 8
+#: The time limit of a question, in seconds. Its caller counts the silence, and ends it sooner.
+_NO_LIMIT: Final = 1e6
+
+
+class StepsService(lite.StepsBase):
+    """Answers for the steps that this process has begun, with or without a lease."""
+
+    def __init__(self, workflows: LazyWorkflows, marks: Marks) -> None:
+        self._workflows = workflows
+        self._marks = marks
+
+    async def await_step(self, step_question: lite.StepQuestion) -> lite.StepReport:
+        """Return the report on an attempt."""
+        check_node(current_call())
+        asked = step_question
+        if asked.life != self._workflows.engine.runners.life:
+            return lite.StepReport()
+        key = asked.step, asked.digest, asked.attempts, asked.spent
+        actor = actor_from_text(asked.actor)
+        question = Question(actor, asked.run, key, asked.life, asked.hold_ms / 1000, asked.is_cancelled)
+        strays = self._workflows.load().strays
+        if strays.is_at_home(actor):  # so the caller works on a copy, or has lost the actor
+            return lite.StepReport()
+        self._marks.check_sender(asked.marks)
+        report = await strays.report(question)
+        return lite.StepReport(**report._asdict())
+
+
+class RunnerPeers:
+    """The `OtherRunners` of one shard.
+
+    Args:
+        members: returns the running members.
+        has_founding: the marks are the founding of a Raft group.
+        max_streams: how many calls a node takes on one connection.
+    """
+
+    def __init__(
+        self,
+        shard: NodeId,
+        members: Callable[[], Sequence[NodeInfo]],
+        pool: ConnectionPool,
+        marks: Marks,
+        *,
+        has_founding: bool,
+        max_streams: int,
+    ) -> None:
+        self._shard = shard
+        self._members = members
+        self._pool = pool
+        self._marks = marks
+        self._has_founding = has_founding
+        self._max_streams = max_streams
+        #: By URL, the open channels with the numbers of their calls.
+        self._channels: dict[str, dict[Channel, int]] = {}
+
+    def own_address(self) -> str:
+        """See `OtherRunners`."""
+        return f"{self._founding()} {self._url_of(self._shard)} {self._shard}"
+
+    def _founding(self) -> str:
+        return "".join(self._marks.own())[:_FOUNDING_SIZE] if self._has_founding else ""
+
+    def _url_of(self, shard: NodeId) -> str:
+        return next((node.url for node in self._members() if node.id == node_of(shard)), "")
+
+    async def ask_runner(self, address: str, question: Question) -> Report:
+        """See `OtherRunners`."""
+        founding, url, name = address.split(" ", 2)
+        shard = NodeId.parse(name)
+        has_restarted = shard == self._shard or self._url_of(shard) not in ("", url)
+        if has_restarted or founding != self._founding():
+            return Report()
+        request = lite.StepQuestion(
+            question.life,
+            self._marks.own(),
+            actor_to_text(question.actor),
+            question.run_id,
+            *question.key,
+            round(1000 * question.hold),
+            question.is_cancelled,
+        )
+        try:
+            with self._stub(url) as stub:
+                report = await stub.await_step(request, timeout=_NO_LIMIT, metadata=addressed_to(shard))
+        except OrbitError as error:
+            if isinstance(error, ConnectionRefusedError) or error.code in _REPLACED:
+                return Report()
+            raise
+        return Report(*(getattr(report, field) for field in Report._fields))
+
+    async def reach_peer(self, timeout: float) -> None:
+        """See `OtherRunners`."""
+
+        async def answers(url: str) -> bool:
+            with suppress(OrbitError), self._stub(url) as stub:
+                await stub.await_step(lite.StepQuestion(), timeout=timeout)
+                return True
+            return False
+
+        probes = [create_task(answers(node.url)) for node in self._members() if node.id != node_of(self._shard)]
+        try:
+            unanswered = set(probes)
+            while unanswered:
+                done, unanswered = await asyncio.wait(unanswered, return_when=asyncio.FIRST_COMPLETED)
+                if any(probe.result() for probe in done):
+                    return
+        finally:
+            for probe in probes:
+                probe.cancel()
+        if probes:
+            raise ConnectError("no other member answers")
+
+    @contextmanager
+    def _stub(self, url: str) -> Iterator[lite.StepsStub]:
+        """Lend a stub outside the pool, whose breaker would hide whether a port is closed or silent."""
+        channels = self._channels.get(url, {})
+        channel = next((channel for channel, calls in channels.items() if calls < self._max_streams), None)
+        if channel is None:
+            channel = self._pool.reserve(url)
+        self._channels[url] = channels
+        channels[channel] = channels.get(channel, 0) + 1
+        try:
+            yield lite.StepsStub(channel)
+        finally:
+            channels[channel] -= 1
+            if not channels[channel]:
+                del channels[channel]
+                channel.close()
+            if not channels:
+                del self._channels[url]
