@@ -17,6 +17,8 @@ class SystemMethods:
     driving: frozenset[str] = frozenset()
     #: The endings of those that only wait for the end of accepted work, for any time.
     waiting: tuple[str, ...] = ()
+    #: The endings of those that bring work to accept.
+    starting: tuple[str, ...] = ()
     #: The endings of those that stop accepted work.
     stopping: tuple[str, ...] = ()
 

@@ -90,8 +90,10 @@ class LocalNode:
         self._can_save = True
         #: Empty without a `directory`.
         self._mark = ""
-        #: Whether to keep a drain from the peers, because they would start this node's actors while those still run.
-        self._claims_its_actors = False
+        #: Whether to keep a drain from the peers, who would then give this node no actors, or start its actors anew.
+        self._claims_its_actors = True
+        #: The `time.monotonic` by which the drain must end; 0 before it begins.
+        self._drain_deadline = 0.0
         self._refusal: OrbitError | None = None
         self._stop_requested = asyncio.Event()
 
@@ -117,15 +119,19 @@ class LocalNode:
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])
 
+    @property
+    def _listed_info(self) -> NodeInfo:
+        """The node's description for its directory."""
+        if self.state is NodeState.DRAINING and self._claims_its_actors:
+            return replace(self.info, status=NodeStatus.ACTIVE)
+        return self.info
+
     async def _check_clock(self) -> None:
         """Compare `_clock` with those of the members, if the node has a network and has not done so lately."""
 
     def announcement(self) -> Announcement:
         """Return what the node tells its peers about itself."""
-        info = self.info
-        if self.state is NodeState.DRAINING and self._claims_its_actors:
-            info = replace(info, status=NodeStatus.ACTIVE)
-        return Announcement(info, self.config.cluster_id, self.incarnation)
+        return Announcement(self._listed_info, self.config.cluster_id, self.incarnation)
 
     def refuse_to_run(self, reason: OrbitError) -> None:
         """Stop a node that cannot take part in its cluster: `serve_forever` raises the reason.

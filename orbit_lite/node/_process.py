@@ -9,9 +9,11 @@ import asyncio
 import logging
 import os
 import signal
+import sys
 import threading
+import time
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -19,7 +21,7 @@ from typing import Self
 
 from orbit_lite._system.processes import end_as_orphan, wait_for_end_of_stdin
 from orbit_lite._system.signals import HANG_UP, TERMINATE, handling_in_loop
-from orbit_lite.background import create_task
+from orbit_lite.background import create_task, start_thread
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.node.settings.naming import identified
@@ -31,9 +33,11 @@ from orbit_lite.security.clusters import credentials_of, find
 from orbit_lite.security.enrolment import EnrolmentClient
 from orbit_lite.security.registrar import INVITED
 
-__all__ = ["Signals", "end_with_stdin", "exit_blocked", "invited"]
+__all__ = ["Signals", "end_with_stdin", "exit_blocked", "exit_by", "invited"]
 
 _INVITED = 600.0  # lifetime in seconds of the token for a node that joins a cluster on its own machine
+#: Seconds that a process has at least to end by itself, once its node has stopped.
+_EXIT_GRACE = 2.0
 _log = logging.getLogger("orbit_lite.node.signals")
 
 
@@ -56,14 +60,40 @@ async def _ask_for_token(url: str, file: Path) -> JoinToken:
 
 
 def exit_blocked() -> None:
-    """End the process, whose event loop cannot stop it. The log may be what blocks, so do not wait long for it."""
-    message = "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`"
-    telling = threading.Thread(target=logging.getLogger("orbit_lite.node").error, args=(message,), daemon=True)
+    """End the process, whose event loop cannot stop it."""
+    _exit(1, "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`")
+
+
+def exit_by(deadline: float, status: int) -> None:
+    """End the process at a `time.monotonic` if what its stopped node has left behind still keeps it alive.
+
+    Python would wait for any task that ignores its cancellation, and any thread of an executor, as of `to_thread`.
+    """
+    loop = asyncio.get_running_loop()
+    ours = threading.main_thread(), threading.current_thread()
+    threads = [thread for thread in threading.enumerate() if not thread.daemon and thread not in ours]
+
+    def watch() -> None:
+        time.sleep(max(deadline - time.monotonic(), _EXIT_GRACE))
+        names = [thread.name for thread in threads if thread.is_alive()]
+        if names or not loop.is_closed():
+            _exit(status, f"the node has stopped, and exits without waiting for {', '.join(names) or 'its tasks'}")
+
+    with suppress(RuntimeError):  # the system allows no more threads
+        start_thread(watch, "exit")
+
+
+def _exit(status: int, message: str) -> None:
+    """End the process by force. Its output may be what blocks, so do not wait long for that."""
+
+    def tell() -> None:
+        logging.getLogger("orbit_lite.node").error(message)
+        sys.stdout.flush()
+
     try:
-        telling.start()
-        telling.join(1.0)
+        start_thread(tell, "last words").join(1.0)
     finally:
-        os._exit(1)
+        os._exit(status)
 
 
 def end_with_stdin() -> None:

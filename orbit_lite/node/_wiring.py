@@ -111,7 +111,7 @@ class Wiring(Generic[_Hosting]):
             hosted = {name for other in others for name in other.capabilities.addressable_types}
             has_successors = self.membership.agrees_on_homes and hosted.issuperset(node.registry.types)
             if has_successors:  # otherwise some launches could be saved nowhere
-                self.membership.tell()
+                self.membership.tell_drain()
             return await node.actors._finish_steps(limit, has_successors)
 
         return Part("steps", drain=drain, share=0.9)

@@ -186,6 +186,7 @@ class GrpcHosting(Hosting):
         super().__init__(shard, config, directory=routes, members=directory.members, pool=pool, count=count, **options)
         self._config = config
         self.actors._ownership.is_cut_off = is_cut_off
+        self.actors._ownership.expects_host = routes.restarts.expects_host
         if protection.guard is not None:
             self.actors._workflows.engine.launchers = KnownLaunchers(
                 config.cluster_id, self.actors.transactions.records

@@ -489,6 +489,7 @@ class OrbitNode(LocalNode, ActorAccess):
     async def _drain(self, limit: float, *, close_calls: bool) -> DrainReport:
         _log.info("node %s drains, %g s at most", self.node_id, limit, extra={"node": str(self.node_id)})
         self.state = NodeState.DRAINING
+        self._drain_deadline = time.monotonic() + limit
         self.actors._shared.threads.pause_steps()
         report = await self._parts.drain(limit, without=() if close_calls else ("server",))
         finished, cancelled = report.finished_calls, report.cancelled_calls

@@ -353,6 +353,11 @@ class Lifecycle:
         """
         return self._wind_up(has_no_work=has_no_work) if self._mailbox.retire() else None
 
+    @property
+    def deactivation(self) -> asyncio.Task[None] | None:
+        """The task that deactivates the actor now, within `deactivation_timeout`."""
+        return self._deactivation
+
     def begin_anew(self) -> None:
         """End the activation after its last call. Waiting calls begin the next one."""
         self._cell.last_used = self._cell.loop.time()

@@ -9,14 +9,15 @@ import asyncio
 import logging
 import math
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.routing import Forward, route
 from orbit_lite._actors.definition import ActorDefinition, check_names
-from orbit_lite.errors import AddressableNotFound, ClusterError, Executed, OrbitError, quote
+from orbit_lite._actors.threads import current_step
+from orbit_lite.errors import AddressableNotFound, ClusterError, DrainingError, Executed, OrbitError, quote
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.messages import EVENTS_METHOD
 
@@ -28,6 +29,8 @@ _log = logging.getLogger("orbit_lite.actors")
 _SEEKING = 0.5
 #: Seconds between checks whether a transaction's call waits for a failover.
 _CHECK = 0.05
+#: Seconds between two looks for a host that restarts.
+_HOST_POLL = 0.25
 
 
 class Locator:
@@ -147,6 +150,11 @@ class Locator:
                 continue
             try:
                 home = await ownership.home_of(reference, was_forwarded=forwards > 0)
+            except AddressableNotFound:
+                if not self._waits_for_host(call):
+                    raise
+                await self._wait_for_host(call)
+                continue
             except OrbitError as error:
                 error.executed = Executed.NO  # the home lookup may have run, but not the call
                 raise
@@ -157,6 +165,31 @@ class Locator:
                 return forward
             if (epoch := ownership.epoch_of(reference)) is None:
                 raise ownership.refusal(reference)
+
+    def _waits_for_host(self, call: ActorCall) -> bool:
+        """Return whether a call that finds no host outwaits a restart: it starts or awaits a run, or is a step's."""
+        methods = self._shared.hooks.system_methods
+        is_for_run = call.method.endswith(methods.starting + methods.waiting) or current_step.get() is not None
+        if not is_for_run or call.transaction is not None:  # a transaction would keep its locks meanwhile
+            return False
+        return self._ownership.expects_host(call.reference.addressable_type, asyncio.get_running_loop().time())
+
+    async def _wait_for_host(self, call: ActorCall) -> None:
+        """Wait until the actor has a home, or no host is expected any more. Raises OrbitError."""
+        try:
+            while self._waits_for_host(call):
+                if self._population.keeps_homes:  # the drain would wait for this call
+                    raise DrainingError(f"node {self._shared.node_id} takes no new calls")
+                await asyncio.sleep(_HOST_POLL)
+                with suppress(OrbitError):
+                    await self._ownership.home_of(call.reference, was_forwarded=False)
+                    return
+        except asyncio.CancelledError:
+            call.has_met_outage = True
+            if call.ending is not None:
+                call.ending.message += ": its only nodes are stopping, or have just stopped"
+                call.ending.args = (call.ending.message,)
+            raise
 
     async def _end_here(self, cell: Cell, call: ActorCall) -> None:
         """End the actor here before it restarts, here or elsewhere."""

@@ -35,6 +35,8 @@ class Ownership:
         self.drop_claim: Callable[[AddressableReference], None] = lambda _: None
         #: Returns whether this node reaches too few others, so that callers should ask another one.
         self.is_cut_off: Callable[[], bool] = lambda: False
+        #: Returns, for an actor type and the loop's time, whether a node that hosts the type probably restarts.
+        self.expects_host: Callable[[str, float], bool] = lambda _type, _now: False
         self._used_up: dict[AddressableReference, int] = {}
 
     def epoch_of(self, reference: AddressableReference) -> int | None:

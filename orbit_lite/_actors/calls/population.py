@@ -30,6 +30,8 @@ HOOKS_AT_ONCE = 64
 _LOOKED_AT_ONCE = 500
 #: Rounds in which all actors are deactivated, since the hooks of some may reactivate others.
 _LAST_ROUNDS = 10
+#: Seconds for which a stop waits for background tasks. The cluster makes up for each, as it does after a crash.
+_BACKGROUND_GRACE = 1.0
 
 
 class Population:
@@ -165,8 +167,17 @@ class Population:
                 cell.lifecycle.give_up_activation()
             deactivated += await self.retire(list(self.cells.values()))
             if self._tasks.running:
-                await asyncio.wait(list(self._tasks.running))  # each is bounded by its hook's time limit
+                await self._end_tasks()
             elif not any(cell.mailbox.is_idle for cell in self.cells.values()):
                 return deactivated
         _log.error("actors keep activating each other: %d are left", len(self.cells))
         return deactivated
+
+    async def _end_tasks(self) -> None:
+        """Wait for the deactivations that have begun. Give all other tasks a moment, and then cancel them."""
+        _, late = await asyncio.wait(list(self._tasks.running), timeout=_BACKGROUND_GRACE)
+        deactivations = [*filter(None, (cell.lifecycle.deactivation for cell in self.cells.values()))]
+        if deactivations:  # their hooks may need the other tasks
+            await asyncio.wait(deactivations)
+        elif late:
+            await self._tasks.cancel()

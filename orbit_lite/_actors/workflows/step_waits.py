@@ -14,7 +14,9 @@ from orbit_lite.model import AddressableReference, JsonText
 from orbit_lite.model.messages import WORKFLOW
 
 #: How the lower floors treat the methods that `workflow_calls` adds.
-SYSTEM_METHODS = SystemMethods(driving=frozenset([WORKFLOW]), waiting=("$wait",), stopping=("$cancel", "$terminate"))
+SYSTEM_METHODS = SystemMethods(
+    driving=frozenset([WORKFLOW]), waiting=("$wait",), starting=("$start",), stopping=("$cancel", "$terminate")
+)
 
 #: A run, by its actor and id, or a call that may lead to runs on other nodes.
 Awaited: TypeAlias = tuple[AddressableReference, str] | ActorCall

@@ -75,7 +75,7 @@ def serve_node(
     reloader: Reloader | None = None,
 ) -> None:
     """Run the node that `make` creates from the configuration. options: the values of `node_options`."""
-    from orbit_lite.node._process import end_with_stdin, exit_blocked, invited
+    from orbit_lite.node._process import end_with_stdin, exit_blocked, exit_by, invited
     from orbit_lite.node.certificates import Standing
     from orbit_lite.security.clusters import remember
     from orbit_lite.telemetry._serving import NodeLogging
@@ -114,7 +114,14 @@ def serve_node(
         if node.certificates.standing is Standing.FOUNDER and not as_json:
             tasks.spawn(_tell_how_to_join(node), "invitation")
 
-    run(node.serve_forever(reload, on_ready=ready))
+    async def serve_and_exit() -> None:
+        try:
+            await node.serve_forever(reload, on_ready=ready)
+        finally:
+            if node._drain_deadline and reloader is None:  # a reload needs the process
+                exit_by(node._drain_deadline, status=0 if node._refusal is None else 1)
+
+    run(serve_and_exit())
 
 
 def options_for_project(

@@ -77,7 +77,6 @@ class AnnouncedMembership(Membership):
     # ------------------------------------------------------------ this node
 
     async def _join(self) -> None:
-        self._node._claims_its_actors = True
         self._describe()
         await self._announcer.start(self._node.config.seed_nodes.values(), timeout=_JOIN)
 

@@ -159,7 +159,7 @@ class EtcdMembership(Membership):
 
     @property
     def info(self) -> NodeInfo:
-        return self._node.info
+        return self._node._listed_info
 
     @property
     def storage(self) -> str:

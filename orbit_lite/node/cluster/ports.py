@@ -13,6 +13,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.ports import Store
 from orbit_lite.model import Directory, NodeId
+from orbit_lite.node._local import LocalNode
 from orbit_lite.node.parts import Part
 
 __all__ = ["Membership", "Storage"]
@@ -26,6 +27,7 @@ class Membership(Protocol):
     foundation: Sequence[Part] = ()
     #: Whether an actor never runs on two nodes, not even for a moment.
     agrees_on_homes: bool = True
+    _node: LocalNode
 
     @property
     def presence(self) -> Part:
@@ -33,6 +35,11 @@ class Membership(Protocol):
         return Part("announcements", drain=self._retreat)
 
     async def _retreat(self, limit: float) -> None:
+        self.tell_drain()
+
+    def tell_drain(self) -> None:
+        """Let the cluster place no more actors on this node, which drains."""
+        self._node._claims_its_actors = False
         self.tell()
 
     @property

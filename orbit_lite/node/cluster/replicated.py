@@ -97,10 +97,10 @@ class ReplicatedMembership(Membership):
         """Return the node's description, without the durable types while it has not reached their records."""
         node = self._node
         if not node._lacks_records:
-            return node.info
+            return node._listed_info
         definitions = filter(None, map(node.registry.get, node.registry.types))
         durable = [definition.name for definition in definitions if definition.state is not None]
-        return withholding(node.info, durable)
+        return withholding(node._listed_info, durable)
 
     def stuck_contacts(self) -> Sequence[str]:
         """See `Membership`: the other voters."""

@@ -19,6 +19,7 @@ from orbit_lite.model.shards import read_ports, shard_id, shard_of, split_shard
 from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services.actors._marks import Marks
 from orbit_lite.services.actors._probes import Probes, ShardPort
+from orbit_lite.services.actors._restarts import Restarts
 
 __all__ = ["Located", "Routes"]
 
@@ -59,6 +60,7 @@ class Routes:
         self.others: Sequence[str] = ()
         #: Whether no other member runs. Any thread may read it.
         self.is_alone = True
+        self.restarts = Restarts()
         #: Called with all members after each change.
         self.on_members: Callable[[Sequence[NodeInfo]], None] | None = None
         #: Called with each shard of another node that has ended or has a new port.
@@ -107,6 +109,7 @@ class Routes:
         while True:
             self.renew_marks()
             views = self._directory.members()
+            self.restarts.note(views, asyncio.get_running_loop().time())
             self.is_alone = all(view.node.id == self._node_id for view in views if view.reachable)
             nodes = [view.node for view in views]
             self.others = [node.url for node in nodes if node.url and node.id != self._node_id]

@@ -1,0 +1,44 @@
+"""Remembers for a while what the members that have left were hosting, since they probably restart."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
+
+from orbit_lite.model import NodeId, NodeStatus, NodeView
+
+#: Seconds for which a member is expected back.
+_RESTART: Final = 60.0
+
+
+class _Host(NamedTuple):
+    types: Collection[str]
+    #: Until when it is expected to host them; inf while it runs.
+    until: float
+
+
+class Restarts:
+    """The present and recent hosts of actor types. Times are those of the event loop."""
+
+    def __init__(self) -> None:
+        self._hosts: dict[NodeId, _Host] = {}
+
+    def note(self, members: Sequence[NodeView], now: float) -> None:
+        """Take the members after a change."""
+        listed = {view.node.id for view in members}
+        self._hosts = {
+            node_id: _Host(host.types, min(host.until, now + _RESTART))
+            for node_id, host in self._hosts.items()
+            if host.until > now or node_id in listed
+        }
+        for view in members:
+            types = view.node.capabilities.addressable_types
+            if view.reachable and view.node.status is not NodeStatus.STOPPED:
+                self._hosts[view.node.id] = _Host(types, math.inf)
+            elif types:
+                self._hosts.setdefault(view.node.id, _Host(types, now + _RESTART))
+
+    def expects_host(self, actor_type: str, now: float) -> bool:
+        """Return whether a member that runs, drains or has just left hosts a type."""
+        return any(now < host.until and actor_type in host.types for host in self._hosts.values())
