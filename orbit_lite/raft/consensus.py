@@ -322,10 +322,14 @@ class RaftConsensus:
         Raises:
             MachineMissing: a member lacks the machine, or this version of it.
             ProposalLost: the outcome is unknown, so the command may have been applied.
-            NotLeader: the cluster has no leader.
+            NotLeader: the cluster has no leader, or this node cannot reach it.
             ProposalDropped: the command was not added to the log, for example under overload. Try again later.
             SessionForgotten: the cluster no longer remembers this client.
-            StoreFailed: this node's disk has failed.
+            StoreFailed: this node's disk has failed. A node that has failed for another reason raises its `failure`.
+            ClusterMismatch: the leader and this node do not accept each other as members.
+            WipedNode: the leader or this node has lost its store.
+            AuthenticationError: the leader does not accept this node's certificate for the command.
+            ConfigurationError: this node lacks the machine or the version, or `client` and `seq` do not suit it.
             ParseError: the command is too large.
             TypeError: the command is not bytes.
         """

@@ -11,7 +11,17 @@ from typing import Any
 
 import pytest
 
-from orbit_lite.errors import ConfigurationError, Executed, InternalError, NetworkError, OrbitError
+from orbit_lite.errors import (
+    AuthenticationError,
+    ConfigurationError,
+    ConnectError,
+    Executed,
+    InternalError,
+    NetworkError,
+    NodeNotFound,
+    OrbitError,
+    OverloadedError,
+)
 from orbit_lite.model import AppendEntriesRequest, AppendEntriesResponse, NodeId, RaftCommand, VoteRequest, VoteResponse
 from orbit_lite.raft import (
     ChangeRefused,
@@ -20,6 +30,7 @@ from orbit_lite.raft import (
     FoundedApart,
     HardState,
     NotLeader,
+    ProposalDropped,
     ProposalLost,
     RaftConfig,
     RaftConsensus,
@@ -502,6 +513,61 @@ async def test_plain_commands_count_once_through_lost_answers_and_a_change_of_le
     lines = await agreed(cluster)
     assert len(lines) == 1 + len(commands)
     assert [lines[int(result) - 1] for result in results] == commands
+
+
+@pytest.mark.parametrize(
+    ("error", "of_proposal", "of_read"),
+    [
+        (ConnectError("refused"), NotLeader, NotLeader),
+        (NodeNotFound("no address"), NotLeader, NotLeader),
+        (OverloadedError("too many requests"), ProposalDropped, NotLeader),
+        (NetworkError("reset"), ProposalLost, NotLeader),
+        (InternalError("no valid answer", executed=Executed.YES), ProposalLost, NotLeader),
+        (AuthenticationError("no voter"), AuthenticationError, AuthenticationError),
+    ],
+)
+async def test_errors_of_the_transport_reach_callers_as_documented_ones(cluster, error, of_proposal, of_read):
+    class Failing(Transport):
+        async def forward_proposal(self, target, request):
+            raise error
+
+        send_read_index = forward_proposal
+
+    cluster.transport = Failing
+    nodes = await cluster.start()
+    leader = await cluster.leader()
+    await leader.propose("data", b"first")
+    follower = next(node for node in nodes if node is not leader)
+    with pytest.raises(of_proposal, match=error.message):
+        await follower.propose("data", b"second", timeout=0.08)
+    with pytest.raises(of_read, match=error.message):
+        await follower.read(0.08)
+
+
+async def test_any_number_of_unanswered_entries_leave_room_for_heartbeats(cluster):
+    held = []
+    is_open = asyncio.Event()
+    is_open.set()
+
+    class Holding(Transport):
+        async def send_append_entries(self, target, request):
+            if request.entries and not is_open.is_set():
+                held.append(request)
+                await is_open.wait()
+            return await super().send_append_entries(target, request)
+
+    cluster.transport = Holding
+    await cluster.start(config=replace(CONFIG, max_append_entries=1, max_inflight_appends=1000))
+    leader = await cluster.leader()
+    await leader.propose("data", b"first")
+    term = leader.get_current_term()
+    is_open.clear()
+    proposals = asyncio.gather(*(leader.propose("data", b"more") for _ in range(200)))
+    await asyncio.sleep(3 * CONFIG.election_timeout_max)
+    is_open.set()
+    await proposals
+    assert len(held) > 200
+    assert leader.get_current_term() == term
 
 
 async def test_a_restarted_node_goes_on_in_its_session_and_loses_no_plain_command(cluster):
