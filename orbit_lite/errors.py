@@ -24,6 +24,7 @@ import importlib
 import json
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, ClassVar
 
 __all__ = [
@@ -163,7 +164,8 @@ def kind_of(orb_code: str) -> type[OrbitError] | None:
     if orb_code not in _KINDS_BY_CODE:
         for module, beginnings in _DECLARED_IN.items():
             if orb_code.startswith(beginnings):
-                importlib.import_module(f"orbit_lite.{module}")
+                with suppress(ImportError, OSError):  # the files are gone; the error still has its status and its code
+                    importlib.import_module(f"orbit_lite.{module}")
     return _KINDS_BY_CODE.get(orb_code)
 
 

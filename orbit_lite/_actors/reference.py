@@ -9,10 +9,10 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, Protocol, TypeVar, TypeVarTuple, Unpack, cast, overload
-from uuid import UUID
+from uuid import UUID, uuid4
 
 from orbit_lite import _compat
-from orbit_lite._actors import runs, subscriptions, workflows
+from orbit_lite._actors import workflows
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.definition import check_names
 from orbit_lite._actors.idempotency import keyed_id
@@ -21,10 +21,17 @@ from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import Proxy, invoke_once, proxy_to
 from orbit_lite._actors.queries.query import IndexStatus, ListIndexes, Query, Search
 from orbit_lite._actors.registry import ActorType, actor_type_of
+from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.scheduled.schedule import arguments_for, check_name, first_time, rule_of
+from orbit_lite._actors.subscriptions import publishing
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscription import Subscription
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows import keyed_calls
+from orbit_lite._actors.workflows.handle import WorkflowRun
+from orbit_lite._actors.workflows.launching import launch_of
+from orbit_lite._actors.workflows.messages import parse_run_id
+from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow, running_workflow
 from orbit_lite._actors.workflows.targets import class_target, target_of
 from orbit_lite._values.arguments import render_arguments, split_stamps
 from orbit_lite._values.changes.stamps import doubt_listeners
@@ -38,16 +45,9 @@ from orbit_lite.model.records import COMPUTED
 from orbit_lite.model.shards import split_shard
 
 if TYPE_CHECKING:
-    # Their packages load these on first use, since a client needs none of them at its start.
-    import orbit_lite._actors.runs.query
-    import orbit_lite._actors.subscriptions.publishing
-    import orbit_lite._actors.workflows.keyed_calls
-    import orbit_lite._actors.workflows.launching
-    import orbit_lite._actors.workflows.primitives
-    import orbit_lite._actors.workflows.replay.tasks.loop  # noqa: F401
+    import orbit_lite._actors.workflows.primitives  # noqa: F401  # it loads with the engine; see `control.loading`
     from orbit_lite._actors.calls.cell import Cell
     from orbit_lite._actors.turns.writers import Turns
-    from orbit_lite._actors.workflows.handle import WorkflowRun
 
 __all__ = ["ActorAccess", "ActorContext", "ActorRef", "transaction_id"]
 
@@ -328,16 +328,14 @@ class ActorAccess:
         before which the run does not begin, and holds no slot. `rerun=True` starts another run if that of the `id` has
         ended.
         """
-        start = workflows.launching.launch_of(
-            workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority
-        )
-        if isinstance(self, ActorContext) and workflows.replay.tasks.loop.running_workflow() is not None:
+        start = launch_of(workflow, args, keywords, run_id=id, queue_key=queue_key, priority=priority)
+        if isinstance(self, ActorContext) and running_workflow() is not None:
             return await workflows.primitives.launch(self, workflow, args, keywords, start)
-        return workflows.handle.WorkflowRun(start.target, await start.save())
+        return WorkflowRun(start.target, await start.save())
 
     def get_run(self, workflow: Callable[..., Awaitable[_Result]], /, id: str | UUID | int) -> WorkflowRun[_Result]:
         """Return the handle of a run, as in `get_run(order.fulfil, "order-77")`. This does not call the actor."""
-        return workflows.handle.WorkflowRun(target_of(workflow), workflows.messages.parse_run_id(id))
+        return WorkflowRun(target_of(workflow), parse_run_id(id))
 
     async def runs(
         self, workflow: Callable[..., Awaitable[_Result]], /, *, status: str | Sequence[str] | None = None
@@ -356,10 +354,10 @@ class ActorAccess:
         name, only = target.reference.addressable_type, target.reference if is_of_one else None
         statuses, cursor = [status] if isinstance(status, str) else [*(status or ())], ""
         while statuses or status is None:
-            request = runs.query.FindRuns(name, target.method.name, only, statuses, cursor)
+            request = FindRuns(name, target.method.name, only, statuses, cursor)
             found, cursor = await self._way()._query(request)
             for actor, run in found:
-                yield workflows.handle.WorkflowRun(replace(target, reference=actor), run.id)
+                yield WorkflowRun(replace(target, reference=actor), run.id)
             if not cursor:
                 return
 
@@ -481,7 +479,7 @@ class ActorContext(ActorAccess):
 
     def deactivate(self) -> None:
         """Deactivate this actor once the calls in its mailbox have run; the next call reactivates it."""
-        workflows.replay.tasks.loop.refuse_in_workflow("deactivate its actor")
+        refuse_in_workflow("deactivate its actor")
         self._retire()
 
     def later(
@@ -540,7 +538,7 @@ class ActorContext(ActorAccess):
                 raise refuse_key(target, method)
             if cast(Any, self._caller)._workflows.engine.has_receipts():
                 once = keyed_id(to._idempotency_key, method, arguments)
-                method, arguments = WORKFLOW, workflows.keyed_calls.with_key(once, method, arguments)
+                method, arguments = WORKFLOW, keyed_calls.with_key(once, method, arguments)
             else:  # release 0.2.0 would never make that call
                 _log.warning("the idempotency key of a scheduled `%s` counts only once the upgrade is finished", method)
         call = LaterCall(check_name(name or recorder.activation.new_name()), target, method, arguments, due, rule)
@@ -553,9 +551,7 @@ class ActorContext(ActorAccess):
 
     async def recorded(self) -> Sequence[RecordedCall]:
         """Return the actor's scheduled calls. Calls that the running method has scheduled are not yet included."""
-        calls = (
-            replace(one, call=workflows.keyed_calls.as_written(one.call)) for one in await self._recorder().scheduled()
-        )
+        calls = (replace(one, call=keyed_calls.as_written(one.call)) for one in await self._recorder().scheduled())
         return [one for one in calls if one.call.method != WORKFLOW]
 
     # ------------------------------------------------------------ workflows
@@ -778,7 +774,7 @@ class ActorContext(ActorAccess):
             type: the value's type, if the value itself does not show it, as with a generic class.
         """
         self._runs().services.inbox.send(
-            workflows.primitives.signal(name, value, "" if run is None else workflows.messages.parse_run_id(run), type)
+            workflows.primitives.signal(name, value, "" if run is None else parse_run_id(run), type)
         )
 
     def start_over(self, /, *args: object, **keywords: object) -> NoReturn:
@@ -799,7 +795,7 @@ class ActorContext(ActorAccess):
         In a workflow's own code, this is the time at which the last step or wait ended, so every replay gets the same
         value.
         """
-        if (loop := workflows.replay.tasks.loop.running_workflow()) is not None:
+        if (loop := running_workflow()) is not None:
             return datetime.fromtimestamp(loop.time(), UTC)
         return datetime.fromtimestamp(time.time() if self.recorder is None else self.recorder.records.now() / 1000, UTC)
 
@@ -809,7 +805,7 @@ class ActorContext(ActorAccess):
         In a workflow's own code, every replay gets the same UUID. Such a UUID is predictable, so do not use it as a
         secret.
         """
-        return workflows.primitives.new_uuid()
+        return uuid4() if running_workflow() is None else workflows.primitives.new_uuid()
 
     def _runs(self) -> Any:
         if self.recorder is None:
@@ -824,11 +820,11 @@ class ActorContext(ActorAccess):
         """
         turns = self._publisher()
         actor_type = cast(ActorType, cast("Cell", self._cell).actor_type)
-        subscriptions.publishing.publish(turns, event, actor_type._events, actor_type._keep_events)
+        publishing.publish(turns, event, actor_type._events, actor_type._keep_events)
 
     def draft(self, value: Json) -> None:
         """Send a JSON value at once to the subscribers that ask for drafts. It is not saved, and may be lost."""
-        subscriptions.publishing.draft(self._publisher(), value)
+        publishing.draft(self._publisher(), value)
 
     def _publisher(self) -> Turns:
         if self.recorder is None:

@@ -47,6 +47,7 @@ from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._actors.workflows.control.loading import LazyWorkflows, note_programs
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.guards import GUARDS
+from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow
 from orbit_lite._actors.workflows.step_waits import SYSTEM_METHODS
 from orbit_lite._actors.workflows.stops import waits_for
 from orbit_lite._compat import old_calls
@@ -219,7 +220,7 @@ class ActorSystem(Dispatcher):
     async def start(self) -> None:
         """Start the sweep for idle actors. From now on, calls from other event loops run in this one."""
         refuse_while_importing("starts a node")
-        self._home = HomeLoop(_refuse_workflow)
+        self._home = HomeLoop(partial(refuse_in_workflow, "call actors"))
         if self._sweeper is None and not self._is_draining:
             self._sweeper = create_task(self._sweep(), name=f"sweep actors of {self.node_id}")
             self._queries.start()
@@ -532,12 +533,6 @@ def _queue_class() -> type:
     from orbit_lite._actors.queues.actor import QueueActor  # noqa: PLC0415  (only for nodes with queues)
 
     return actor(QUEUE_TYPE, key=KeyKind.STRING)(QueueActor)
-
-
-def _refuse_workflow() -> None:
-    from orbit_lite._actors.workflows.replay.tasks.loop import refuse_in_workflow  # noqa: PLC0415  (see `loading`)
-
-    refuse_in_workflow("call actors")
 
 
 def _host_queues(registry: ActorRegistry, batcher: Batcher) -> dict[type, Callable[[], object]]:

@@ -1,4 +1,4 @@
-"""Spans for calls of actors and for transactions. A node uses this module only if tracing is on."""
+"""An actor system that makes spans. A node uses this module only if tracing is on."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from functools import partial
 from typing import Any, TypeVar
 
 from orbit_lite._actors.call import current_call
+from orbit_lite._actors.spans import in_span, in_transaction_span
 from orbit_lite._actors.system import ActorSystem
 from orbit_lite.model import AddressableReference, InvocationRequest, Json, JsonText
-from orbit_lite.telemetry.tracing import Tracing, moment, span
+from orbit_lite.telemetry.tracing import Tracing, moment
 
 __all__ = ["in_span", "in_transaction_span", "traced"]
 
@@ -59,17 +60,3 @@ def traced(system: type[ActorSystem], ratio: float | None) -> Callable[..., Acto
     if ratio is None:
         return system
     return partial(type(system.__name__, (TracedActorSystem, system), {}), Tracing(ratio))
-
-
-async def in_transaction_span(function: Callable[..., object], work: Awaitable[_Result]) -> _Result:
-    """Run a transaction in a span."""
-    with span(f"transaction {getattr(function, '__name__', '')}".rstrip()):
-        return await work
-
-
-async def in_span(reference: AddressableReference, method: str, work: Awaitable[_Result]) -> _Result:
-    """Do the work of an actor's call in a span."""
-    kind = reference.addressable_type
-    attributes = {"orbit.actor.type": kind, "orbit.actor.key": str(reference.key), "orbit.actor.method": method}
-    with span(f"{kind}.{method}", attributes):
-        return await work

@@ -1,7 +1,4 @@
-"""A client that calls actors from a program outside the cluster.
-
-What a plain call does not need is imported on first use: short programs would spend most of their time on it.
-"""
+"""A client that calls actors from a program outside the cluster."""
 
 from __future__ import annotations
 
@@ -20,10 +17,16 @@ from uuid import UUID
 from orbit_lite._actors.calls.routing import refuse_key
 from orbit_lite._actors.queries.query import Asked
 from orbit_lite._actors.reference import transaction_id
+from orbit_lite._actors.spans import in_span, in_transaction_span
 from orbit_lite._actors.subscriptions.feed import Inbox
 from orbit_lite._actors.subscriptions.subscription import Attempt as SubscriptionAttempt
 from orbit_lite._actors.transactions.running import run_nested, run_transaction
 from orbit_lite._actors.turns.scope import current_scope, refuse_query, refuse_stream, scope_of
+from orbit_lite._client.homes import Way
+from orbit_lite._client.nodes import Failover, Nodes
+from orbit_lite._client.sessions import Session, Sessions
+from orbit_lite._client.sharded_peer import ShardedPeer
+from orbit_lite._client.transactions import ClientRun, CoordinatingNode, Coordinators
 from orbit_lite._text import endpoints_in, path_of, trim
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.actors import ActorAccess, ActorCaller, render_arguments
@@ -38,16 +41,14 @@ from orbit_lite.rpc.rpc_config import toward_nodes
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
+from orbit_lite.services._queries import ask_node
+from orbit_lite.services._subscriptions import subscribe_at
 from orbit_lite.services.actors._probes import Probes
 from orbit_lite.services.actors.peer import STREAM
 from orbit_lite.telemetry.tracing import Tracing
 
 if TYPE_CHECKING:
-    from orbit_lite._client.homes import Way
     from orbit_lite._client.idempotent import Idempotent
-    from orbit_lite._client.nodes import Nodes
-    from orbit_lite._client.sharded_peer import ShardedPeer
-    from orbit_lite._client.transactions import ClientRun, CoordinatingNode, Coordinators
     from orbit_lite.rpc.client.balance.group import EndpointGroup
     from orbit_lite.rpc.client.balance.resolve import TargetLike
     from orbit_lite.rpc.client.balance.rules import ServiceConfig
@@ -147,10 +148,6 @@ class OrbitClient(ActorAccess):
         trace_ratio: float | None = None,
         proxy: str | bool | None = None,
     ) -> None:
-        from orbit_lite._client.nodes import Nodes  # noqa: PLC0415  (a program may only name the class)
-        from orbit_lite._client.sessions import Session, Sessions  # noqa: PLC0415
-        from orbit_lite._client.sharded_peer import ShardedPeer  # noqa: PLC0415
-
         file, credentials = None, None
         if server_urls is None and cluster_file is None and ssl is None and token is None:
             cluster_file, server_urls = _surroundings()
@@ -247,8 +244,6 @@ class OrbitClient(ActorAccess):
             work = self._invoke_by_rules(self._idempotent, reference, method, args, timeout)
         if self._tracing is None or not self._tracing.wants():
             return work
-        from orbit_lite._actors.tracing import in_span  # noqa: PLC0415
-
         return in_span(reference, method, work)
 
     async def _invoke_by_rules(
@@ -305,7 +300,7 @@ class OrbitClient(ActorAccess):
             except OrbitError as error:
                 if not peer.must_resend(call, error):
                     repeat = Attempt.IF_DURABLE if first is None else Attempt.AGAIN
-                    failover = failover or nodes.failover(reference, began, deadline, repeat)
+                    failover = failover or Failover(nodes, reference, began, deadline, repeat)
                     way = await failover.after(way, error)
                     if failover.retries.doubt is error:
                         call, deadline = with_attempt(call, repeat), failover.retries.deadline
@@ -325,7 +320,7 @@ class OrbitClient(ActorAccess):
         longest = None if nodes.config is None else nodes.config.of_method(STREAM).timeout
         deadline = sent + ((longest or self._request_timeout) if timeout is None else min(timeout, longest or inf))
         way = nodes.known(reference, sent) or await nodes.pick(deadline)
-        failover, has_begun = nodes.failover(reference, sent, deadline), False
+        failover, has_begun = Failover(nodes, reference, sent, deadline), False
         while True:
             try:
                 peer = way.peer.shard_for(reference)
@@ -344,12 +339,10 @@ class OrbitClient(ActorAccess):
 
     async def _subscribe(self, topic: Topic) -> SubscriptionAttempt:
         """See `ActorCaller`."""
-        from orbit_lite.services._subscriptions import subscribe_at  # noqa: PLC0415
-
         refuse_stream(self, topic.actor, topic.method or "events")
         session = self._sessions.current()
         nodes, now, has_begun = session.nodes, monotonic(), False
-        failover = nodes.failover(topic.actor, now, now + self._request_timeout)
+        failover = Failover(nodes, topic.actor, now, now + self._request_timeout)
         way = nodes.known(topic.actor, now) or await nodes.pick(now + self._request_timeout)
         while True:
             try:
@@ -380,8 +373,6 @@ class OrbitClient(ActorAccess):
         work = self._run_transaction(function, args, id, timeout)
         if self._tracing is None or not self._tracing.wants():
             return work
-        from orbit_lite._actors.tracing import in_transaction_span  # noqa: PLC0415
-
         return in_transaction_span(function, work)
 
     async def _run_transaction(
@@ -391,8 +382,6 @@ class OrbitClient(ActorAccess):
         id: str | None,
         timeout: float | None,
     ) -> _Result:
-        from orbit_lite._client.transactions import ClientRun  # noqa: PLC0415
-
         if (scope := scope_of(self)) is not None:
             return await run_nested(scope, function, args, id=id, timeout=timeout)
         limit = self._request_timeout if timeout is None else timeout
@@ -435,8 +424,6 @@ class OrbitClient(ActorAccess):
 
     async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
         """See `Finder`."""
-        from orbit_lite.services._queries import ask_node  # noqa: PLC0415
-
         refuse_query(self)
 
         async def ask(url: str, left: float) -> Any:
@@ -460,7 +447,7 @@ class OrbitClient(ActorAccess):
             try:
                 return await ask(way.peer.shard_for(key).url, deadline - monotonic()), way
             except OrbitError as error:
-                failover = failover or self._nodes.failover(key, now, deadline)
+                failover = failover or Failover(self._nodes, key, now, deadline)
                 way = await failover.after(way, error)
 
     async def close(self) -> None:

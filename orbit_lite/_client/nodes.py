@@ -17,6 +17,7 @@ from orbit_lite._client.homes import KnownHomes, Way
 from orbit_lite._client.sharded_peer import ShardedPeer
 from orbit_lite.background import Tasks
 from orbit_lite.backoff import Backoff
+from orbit_lite.converters import ConnectionInfoResponseConverter
 from orbit_lite.errors import (
     BreakerOpen,
     ClusterError,
@@ -48,6 +49,7 @@ from orbit_lite.rpc import (
 from orbit_lite.rpc.wire.metadata import NOTHING
 from orbit_lite.services.actors._probes import ShardDescription, describe
 from orbit_lite.services.actors.peer import INVOKE
+from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub
 
 if TYPE_CHECKING:
     from orbit_lite.rpc.client.balance.group import EndpointGroup
@@ -263,9 +265,6 @@ class Nodes:
             self._tasks.spawn(self._retire(way.peer), f"leave {way.endpoint}")
 
     async def _is_there(self, endpoint: Endpoint, node_id: str) -> bool:
-        from orbit_lite.converters import ConnectionInfoResponseConverter  # noqa: PLC0415
-        from orbit_proto.orbit.shared import ConnectionInfoRequestProto, ConnectionServiceStub  # noqa: PLC0415
-
         stub = ConnectionServiceStub(self.pool.channel(endpoint.url))
         try:
             answer = await stub.get_connection_info(ConnectionInfoRequestProto(), timeout=self._patience)
@@ -284,10 +283,6 @@ class Nodes:
         ways = list(self._ways.values()) if self.only is None else [self.only]
         self._ways.clear()
         await asyncio.gather(*(way.peer.close() for way in ways))
-
-    def failover(self, key: Hashable, sent: float, deadline: float, repeat: Attempt | None = None) -> Failover:
-        """Return the `Failover` of one call to these nodes."""
-        return Failover(self, key, sent, deadline, repeat)
 
 
 class _Lookout:

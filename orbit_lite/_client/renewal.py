@@ -24,6 +24,8 @@ from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.security.cluster_file import ClusterFile
 from orbit_lite.security.clusters import credentials_of
 from orbit_lite.security.credentials import ClusterCredentials
+from orbit_lite.security.enrolment import EnrolmentClient
+from orbit_lite.security.upkeep import renewal_time
 
 __all__ = ["FileRenewal"]
 
@@ -62,8 +64,6 @@ class FileRenewal:
 
     async def look(self, now: float) -> None:
         """Renew the certificate if it is due, and use what is in the file. Blocks on files. Raises OrbitError."""
-        from orbit_lite.security.upkeep import renewal_time  # noqa: PLC0415
-
         self._credentials.refresh()
         file, _ = credentials_of(self._path)
         if file is None or file.identity.node_id is not None:  # another CA renews it, or the node that owns it
@@ -78,8 +78,6 @@ class FileRenewal:
 
     async def _renew(self, pool: ConnectionPool, file: ClusterFile, *, is_due: bool) -> ClusterFile | None:
         """Return new credentials, or None if the old ones are not due and no node has other CAs."""
-        from orbit_lite.security.enrolment import EnrolmentClient  # noqa: PLC0415
-
         problem = "no node can sign certificates"
         for url in file.endpoints:
             client = EnrolmentClient(pool.channel(url, retry=False))

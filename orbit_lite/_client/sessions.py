@@ -11,21 +11,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from contextvars import Context
 from threading import get_ident
-from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
 
 from orbit_lite._actors.call_ids import call_ids
 from orbit_lite._actors.subscriptions.relays import Relays
 from orbit_lite._actors.turns.scope import current_scope
 from orbit_lite._client.nodes import Nodes
+from orbit_lite._client.transactions import Coordinators
 from orbit_lite._runtime.internals import THREAD_ID
 from orbit_lite._runtime.loop_hooks import before_close, reset_after_fork
 from orbit_lite.background import Tasks, in_forked_child, spawn
 from orbit_lite.errors import ConnectError
 from orbit_lite.services.actors._probes import Probes
-
-if TYPE_CHECKING:
-    from orbit_lite._client.transactions import Coordinators
 
 #: Seconds between two rounds of a session's upkeep.
 _UPKEEP = 60.0
@@ -55,8 +52,6 @@ class Session:
     def coordinators(self) -> Coordinators:
         """The nodes that coordinate its transactions. Their code loads with the first one."""
         if self._coordinators is None:
-            from orbit_lite._client.transactions import Coordinators  # noqa: PLC0415
-
             self._coordinators = Coordinators(self.nodes.pool)
         return self._coordinators
 

@@ -6,7 +6,8 @@ import os
 import sys
 import sysconfig
 from collections.abc import Iterator
-from hashlib import sha256
+from functools import cache
+from hashlib import file_digest, sha256
 from pathlib import Path
 from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary
@@ -77,6 +78,8 @@ def program_digest(cls: type) -> str:
             package = module.name.partition(".")[0]
             if package not in _IGNORED_PACKAGES and (package == own_package or is_own_file(module.file)):
                 lines.append(f"{module.name} {_file_digest(module)}")
+        if getattr(sys, "frozen", False):  # the modules have no files of their own
+            lines.append(_executable_digest())
         digests[own_package] = _digest(ascii(sorted(lines)).encode())
     return digests[own_package]
 
@@ -95,6 +98,15 @@ def _file_digest(module: LoadedModule) -> str:
             content = b""
         _digests_by_file[key] = _digest(content.replace(b"\r\n", b"\n"))
     return _digests_by_file[key]
+
+
+@cache
+def _executable_digest() -> str:
+    try:
+        with open(sys.executable, "rb") as file:
+            return file_digest(file, "sha256").hexdigest()
+    except OSError:
+        return ""
 
 
 def _digest(content: bytes) -> str:

@@ -59,7 +59,7 @@ def makes_constant(factory: Any) -> bool:
 
 @lru_cache(1024)
 def computed_fields(cls: type) -> frozenset[str]:
-    """Return the fields whose default is no literal in the source. Without a source, only empty values and 0 are."""
+    """Return the fields whose default is no literal in the source. Without the source, no value is a literal."""
 
     def is_literal(field: Field) -> bool:
         if field.default is MISSING:
@@ -67,9 +67,9 @@ def computed_fields(cls: type) -> frozenset[str]:
             return not (makes_constant(inner) and computed_fields(inner))
         owner = next((base for base in cls.__mro__ if field.name in annotations_of(base)), cls)
         found = _assignments(sys.modules.get(owner.__module__)).get((owner.__name__, field.name))
-        if not is_constant(field.default):
+        if not found or not is_constant(field.default):
             return False
-        return all(_is_literal(node, {*_makers(field.default)}) for node in found) if found else not field.default
+        return all(_is_literal(node, {*_makers(field.default)}) for node in found)
 
     fields = fields_of(cls) if _has_fields(cls) and codec_of(cls) is None else ()
     return frozenset(field.name for field in fields if not is_literal(field))

@@ -496,9 +496,9 @@ class RaftConsensus:
         return replace(self.peers.introduction(), lacks=self.lacks)
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Return if this node trusts the other one: it is a member, or members vouch for it.
+        """Raise ClusterMismatch unless the other node is a member, or members vouch for it.
 
-        Raises ClusterMismatch for a stranger, WipedNode, and as `handle` does.
+        Also raises WipedNode, and as `handle` does.
         """
         self._running().peers.admit(node_id, store)
 

@@ -39,7 +39,8 @@ def reflection_services(
             `protoc --include_imports --descriptor_set_out` writes them.
     """
     given = tuple(descriptors)
-    pool = cache(lambda: _read_pool(given))  # on first use: most nodes are never asked for descriptors
+    shipped = shipped_descriptors()  # a started server may be unable to read its files
+    pool = cache(lambda: _read_pool([shipped, *given]))  # on first use: most nodes are never asked for descriptors
     if given:
         pool()  # refuses bad ones now
     services = sorted(set(NAMES).union(*map(_names_of, served)))
@@ -57,7 +58,7 @@ def shipped_descriptors() -> bytes:
 
 def _read_pool(descriptors: Iterable[bytes]) -> DescriptorPool:
     pool = DescriptorPool()
-    for descriptor_set in (shipped_descriptors(), *descriptors):
+    for descriptor_set in descriptors:
         pool.add_set(descriptor_set)
     return pool
 

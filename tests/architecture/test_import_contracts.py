@@ -95,6 +95,7 @@ SHELLS = {
     "orbit_lite._actors.subscriptions.subscribers",
     "orbit_lite._actors.subscriptions.subscription",
     "orbit_lite._actors.system",
+    "orbit_lite._actors.spans",
     "orbit_lite._actors.tracing",
     "orbit_lite._actors.transactions.deadlocks",
     "orbit_lite._actors.transactions.driver",

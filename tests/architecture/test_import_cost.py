@@ -1,6 +1,8 @@
-"""A program loads only the parts that it uses. `scripts/bench first-reply` measures what that saves."""
+"""A program loads only the parts that it uses. `scripts/bench first-reply` measures what that saves.
 
-import re
+Each part loads whole: see tests/runtime/test_started_parts.py.
+"""
+
 import subprocess
 import sys
 from pathlib import Path
@@ -9,6 +11,7 @@ import pytest
 
 from benchmarks.network.first_reply import PROGRAMS, run_programs
 from orbit_lite import codec
+from orbit_lite.cli.demo import bank as demo_bank
 from orbit_lite.converters import actors
 from orbit_lite.services.actors import _probes
 from orbit_proto.orbit import lite
@@ -16,14 +19,14 @@ from orbit_proto.orbit import lite
 pytestmark = pytest.mark.newest
 
 NEVER = ".node ._admin .storage .security.credentials ._actors.system sqlite3 h2 h11 click rich uvicorn multiprocessing"
-NO_CLIENT = f"{NEVER} .raft .rpc.server orbit_proto.orbit"
+NO_CLIENT = f"{NEVER} .raft .rpc.server"
 
 
 @pytest.mark.parametrize(
     ("name", "most", "forbidden"),
     [
-        ("Channel", 105, f"{NO_CLIENT} .model ._actors .rpc.client.pool"),
-        ("OrbitClient", 215, f"{NO_CLIENT} ._actors.runs.rows"),
+        ("Channel", 115, f"{NO_CLIENT} orbit_proto.orbit .model ._actors .rpc.client.pool"),
+        ("OrbitClient", 330, f"{NO_CLIENT} ._actors.workflows.primitives"),
         ("GrpcRaftTransport", 205, f"{NEVER} ._actors ._store .directory"),
     ],
     ids=["Channel", "OrbitClient", "GrpcRaftTransport"],
@@ -37,28 +40,23 @@ async def test_a_part_loads_few_of_our_modules_and_no_other_part(name, most, for
     assert sum(module.startswith(".") for module in loaded) <= most
 
 
-#: Beginnings of the modules that a lone node without workflows, collections, backups, TLS or operators has no use for.
+#: Beginnings of the modules that a lone node without workflows, backups or an admin page has no use for.
 UNUSED_BY_BANK = """
-_actors.workflows.execution _actors.workflows.replay _actors.workflows.primitives _actors.workflows.control.hosting
+_actors.workflows.execution _actors.workflows.replay.replay _actors.workflows.primitives _actors.workflows.control.hosting
 _backup.archive _backup.file _backup.keys _backup.online _backup.restore _store.postgres _store.sqlite.salvage
 _admin.data.exporting _admin.data.importing _admin.data.renaming _admin.doctor
-codec.descriptors cli django etcd directory.etcd grpcio node.shards testing
-_actors.workflows.messages _actors.runs.listing _actors.runs.rows _actors.runs.spaces _actors.queues.rows
-_actors.queries.search _actors.turns.working_rows _admin.page _admin.status.overview _admin.status.reports
-security.authority security.credentials security.guard node._process node.settings.loading
-_client.nodes rpc.client.call rpc.client.pool_endpoint rpc.link.connection http2.connection http2.hpack
+cli django etcd directory.etcd grpcio node.shards testing _admin.page.application _admin.page.port
 """
 
 
-def test_the_bank_of_the_readme_loads_only_the_parts_that_it_uses(tmp_path):
-    readme = (Path(__file__).parents[2] / "README.md").read_text(encoding="utf-8")
-    bank = re.search(r"```python bank.py\n(.*?)```", readme, re.DOTALL)[1].replace("OrbitNode(", "OrbitNode(port=0, ")
+def test_the_bank_of_the_demo_loads_only_the_parts_that_it_uses(tmp_path):
+    bank = Path(demo_bank.__file__).read_text(encoding="utf-8").replace("OrbitNode(", "OrbitNode(port=0, ")
     (tmp_path / "bank.py").write_text(f"{bank}import sys; print(*sys.modules)", encoding="utf-8")
     balance, *modules = subprocess.check_output([sys.executable, "bank.py"], cwd=tmp_path, text=True).split()
     ours = [name.removeprefix("orbit_lite.") for name in modules if name.startswith("orbit_lite.")]
     assert balance == "500"
     assert [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))] == []
-    assert len(ours) <= 535
+    assert len(ours) <= 640
 
 
 async def test_a_node_that_has_loaded_little_serves_a_late_workflow_and_its_operators():
@@ -103,18 +101,6 @@ loaded = set()
 asyncio.run(main())
 """
     assert await run_programs([program]) == [["imported:"]]
-
-
-async def test_a_call_with_messages_of_another_library_loads_no_betterproto():
-    program = """
-import asyncio, sys, orbit_lite
-async def main():
-    async with orbit_lite.Channel(port=int(sys.argv[1])) as channel:
-        reply = await channel.unary_unary("/grpc.health.v1.Health/Check", b"", bytes)
-        print(reply.hex(), "betterproto" in sys.modules)
-asyncio.run(main())
-"""
-    assert await run_programs([program]) == [["0801", "False"]]
 
 
 @pytest.mark.parametrize(

@@ -5,12 +5,19 @@ import sqlite3
 import subprocess
 import sys
 import uuid
-from contextlib import closing
+from contextlib import closing, suppress
 from decimal import Decimal
 
 import pytest
 
-from orbit_lite import IdempotencyKeyReused, OrbitClient, OrbitNode, UniqueViolation, WorkflowCancelled
+from orbit_lite import (
+    IdempotencyKeyReused,
+    InvocationFailed,
+    OrbitClient,
+    OrbitNode,
+    UniqueViolation,
+    WorkflowCancelled,
+)
 from orbit_lite.model._formats import RELEASED
 from orbit_lite.storage._tail import read_tail
 from orbit_lite.storage.rows import load_command
@@ -105,9 +112,14 @@ async def check_office(caller):
 
 async def check_runs(caller, commit):
     assert {name: await run_of(caller, name).result(30) for name in DUE} == {name: RESULTS[name] for name in DUE}
-    for name in ("paused", "completed", "failed", "cancelled"):
+    for name in ("completed", "failed", "cancelled"):
         assert await run_of(caller, name).status() == name
-    await run_of(caller, "paused").resume()
+    if commit in RELEASES[:5]:
+        assert await run_of(caller, "paused").status() == "paused"
+        await run_of(caller, "paused").resume()
+    else:  # the code that fits resumes the run by itself, unless an import has brought the run later
+        with suppress(InvocationFailed):
+            await run_of(caller, "paused").resume()
     for name in STATUSES:
         await caller.actor(Flow, name).send("go", "go")
     assert {name: await run_of(caller, name).result(30) for name in RESULTS} == RESULTS

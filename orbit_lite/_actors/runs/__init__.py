@@ -10,7 +10,3 @@ reading     reads them from the store, without the actor
 marks       the scheduled calls that stand for failed and paused runs
 listing     finds runs by their status or id; `query` is its request
 """
-
-from orbit_lite import _lazy
-
-_lazy.offer(__name__)  # most clients need none of the modules

@@ -4,7 +4,3 @@ Events are rows of their actor, so they need nothing of a store, and commit with
 Subscribers are in neither the state nor the mailbox. One that lags or moves reads the rows, so it misses nothing and
 delays nobody.
 """
-
-from orbit_lite import _lazy
-
-_lazy.offer(__name__)  # clients need no `publishing`

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import gc
 import inspect
+import logging
 from collections import defaultdict
 from dataclasses import dataclass
 from functools import lru_cache
@@ -14,6 +15,8 @@ from weakref import ref
 
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.turns.tracking import HAS_COUNTS
+
+_log = logging.getLogger("orbit_lite.actors")
 
 
 @dataclass(slots=True)
@@ -51,7 +54,7 @@ class Usage:
         if any(each() is not None for each in watched):
             gc.collect()
         for read, name, form, code, line in self.unawaited.values():
-            if read() is None and not _is_only_awaited(name, code, line):
+            if read() is None and _is_forgotten(name, code, line):
                 text = form.format(f"self.{name}")
                 raise Misuse(f"`{text}` was never awaited: write `await {text}`")
         for name, collection in swapped:
@@ -60,19 +63,26 @@ class Usage:
 
 
 @lru_cache(256)
-def _is_only_awaited(name: str, code: CodeType, line: int) -> bool:
-    """Return whether the source shows that the read in a line goes to a local variable whose only use is `await`."""
+def _is_forgotten(name: str, code: CodeType, line: int) -> bool:
+    """Return whether the source shows that the dropped read in a line is a mistake. Without the source, warn once.
+
+    A read is no mistake if it goes to a local variable whose only use is `await`.
+    """
     try:
         lines, first = inspect.getsourcelines(code)
         nodes = [*ast.walk(ast.parse(dedent("".join(lines))))]
-    except (OSError, SyntaxError):
+    except OSError:
+        _log.warning("a read of `self.%s` in %s, line %d, was never awaited", name, code.co_qualname, line)
         return False
+    except SyntaxError:
+        return True
     match [node for node in nodes if isinstance(node, ast.stmt) and node.lineno == line - first + 1]:
         case [ast.Assign([ast.Name(variable)], ast.Call(ast.Attribute(source)) | ast.Subscript(source)) as whole]:
             uses = {one for one in nodes if isinstance(one, ast.Name) and one.id == variable} - {*whole.targets}
             is_read = ast.unparse(source) == f"self.{name}" and ast.unparse(whole).count(f"self.{name}") == 1
-            return is_read and set() < uses <= {one.value for one in nodes if isinstance(one, ast.Await)}
-    return False
+            awaited = {one.value for one in nodes if isinstance(one, ast.Await)}
+            return not (is_read and set() < uses <= awaited)
+    return True
 
 
 def swap_problem(name: str) -> str:

@@ -21,4 +21,4 @@ The files here are what callers and the lower floors see:
 
 from orbit_lite import _lazy
 
-_lazy.offer(__name__)  # most clients need none of the modules
+_lazy.offer(__name__)  # for `primitives`, which loads with the engine

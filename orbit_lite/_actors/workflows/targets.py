@@ -5,18 +5,15 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Coroutine
 from functools import wraps
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-from orbit_lite._actors import workflows
 from orbit_lite._actors.definition import definition_of
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.proxy import MAKE_STUB, Proxy, address_of, proxy_to
 from orbit_lite._actors.turns.declared import Misuse
+from orbit_lite._actors.workflows.handle import Target
 from orbit_lite._values.methods import Method
 from orbit_lite.model import AddressableReference
-
-if TYPE_CHECKING:
-    from orbit_lite._actors.workflows.handle import Target  # `workflows` loads it on first use
 
 #: The attribute of a workflow that has its class.
 OWNER = "__orbit_owner__"
@@ -50,7 +47,7 @@ def target_of(function: Any) -> Target:
         raise Misuse("give a method with @workflow of an actor, and do not call it: launch(order.fulfil, 500)")
     method = getattr(getattr(owner, function.__name__), _METHOD)
     caller, reference, actor_type, timeout, idempotency_key = address_of(owner)
-    return workflows.handle.Target(caller, reference, method, actor_type.errors, timeout, idempotency_key)
+    return Target(caller, reference, method, actor_type.errors, timeout, idempotency_key)
 
 
 def class_target(function: Any, caller: ActorCaller) -> Target:
@@ -59,4 +56,4 @@ def class_target(function: Any, caller: ActorCaller) -> Target:
     if actor_type is None:
         raise Misuse("give a method with @workflow of an actor's class: runs(Order.fulfil)")
     method = actor_type.methods[function.__name__].typed()
-    return workflows.handle.Target(caller, AddressableReference.of(actor_type.name, None), method, actor_type.errors)
+    return Target(caller, AddressableReference.of(actor_type.name, None), method, actor_type.errors)

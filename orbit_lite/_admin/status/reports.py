@@ -10,6 +10,7 @@ from typing import Any
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
+from orbit_lite._compat import reports as old_reports
 from orbit_lite.actors import ActorView
 from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import MILLISECONDS, Form
@@ -69,12 +70,12 @@ class NodeReport:
     @property
     @_compat.deprecated("use .samples")
     def calls(self) -> Any:
-        return _compat.load("reports").calls_of(self.samples)
+        return old_reports.calls_of(self.samples)
 
     @property
     @_compat.deprecated("use .samples")
     def transport(self) -> Any:
-        return _compat.load("reports").transport_of(self.samples)
+        return old_reports.transport_of(self.samples)
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,12 +142,12 @@ class NodeReportConverter(Converter[NodeReport, lite.GetStatusResponse], unused=
 
     @classmethod
     def to_proto(cls, value: NodeReport) -> lite.GetStatusResponse:
-        return replace(super().to_proto(value), **_compat.load("reports").status_fields(value.samples))
+        return replace(super().to_proto(value), **old_reports.status_fields(value.samples))
 
     @classmethod
     def from_proto(cls, proto: lite.GetStatusResponse) -> NodeReport:
         report = super().from_proto(proto)
-        return report if report.samples else replace(report, samples=_compat.load("reports").samples_of(proto))
+        return report if report.samples else replace(report, samples=old_reports.samples_of(proto))
 
 
 class NodeViewConverter(Converter[NodeView, lite.NodeView]):

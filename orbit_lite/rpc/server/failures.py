@@ -40,4 +40,7 @@ def status_of(exception: BaseException) -> StatusReply:
     extra = {} if call is None else {"method": call.method, "peer": str(call.peer)}
     extra["reference"] = reference
     log.error("handler failed: %s, reference %s", kind, reference, exc_info=exception, extra=extra)
+    if isinstance(exception, ImportError) and (exception.name or "").startswith("orbit_lite."):
+        advice = "its installed files have changed or are out of reach, so restart it"
+        return StatusReply(Status.FAILED_PRECONDITION, f"the server cannot load {exception.name}: {advice}")
     return StatusReply(Status.UNKNOWN, f"{kind} in the handler; reference {reference}")

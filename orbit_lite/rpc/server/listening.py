@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import os
 import socket
 from collections.abc import Callable
@@ -25,6 +26,22 @@ __all__ = ["Listeners", "most_files"]
 _WAITING = 1024
 #: Seconds to wait for the last connections when closing.
 _CLOSE_GRACE = 1.0
+
+
+class _Refused(asyncio.Protocol):
+    """Closes a connection that the server could not take."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+def _accept(make: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
+    """Return the protocol of a new connection. asyncio would report a failure only in its debug mode."""
+    try:
+        return make()
+    except Exception:
+        logging.getLogger("orbit_lite.rpc").exception("cannot accept a connection")
+        return _Refused()
 
 
 class Listeners:
@@ -87,16 +104,17 @@ class Listeners:
             make = partial(
                 SecureTransport, tls_credentials(ssl), make, handshakes=self.handshakes, make_plain=make_plain
             )
+        accept = partial(_accept, make)
         try:
             if path is not None:
-                listener = await loop.create_unix_server(make, path, backlog=MAX_ACCEPTED)
+                listener = await loop.create_unix_server(accept, path, backlog=MAX_ACCEPTED)
                 set_backlog(listener, backlog)
                 self._paths.append(path)
             elif sock is not None:
-                listener = await create_server(make, sock=sock, backlog=backlog)
+                listener = await create_server(accept, sock=sock, backlog=backlog)
             else:
                 hosts = resolve_if_threadless(host) or host
-                listener = await create_server(make, hosts, port, backlog=backlog, reuse_port=reuse_port, **binding)
+                listener = await create_server(accept, hosts, port, backlog=backlog, reuse_port=reuse_port, **binding)
         except OSError as error:
             where = path or f"{host or '*'}:{port}"
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error

@@ -7,13 +7,14 @@ use it to forward messages.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
+import betterproto
 from grpclib.exceptions import GRPCError
 
+from orbit_lite import codec
 from orbit_lite.errors import SerializationError
 
 __all__ = ["decoder", "encode", "encoder"]
@@ -40,11 +41,6 @@ def encode(message: object, message_type: type) -> bytes:
     return encoder(message_type)(message)
 
 
-def _is_betterproto(cls: type) -> bool:
-    """Tell without importing betterproto, which would be a third of the start of a program with other messages."""
-    return issubclass(cls, getattr(sys.modules.get("betterproto"), "Message", ()))
-
-
 def _same_bytes(message: object) -> bytes:
     if not isinstance(message, bytes):
         raise SerializationError(f"message must be bytes, not {type(message).__name__}")
@@ -56,9 +52,7 @@ def encoder(message_type: type | Coded) -> Callable[[object], bytes]:
     """Return a function that encodes messages of one type. It raises SerializationError if it cannot."""
     if isinstance(message_type, Coded):
         return partial(message_type.convert, message_type.write)
-    if _is_betterproto(message_type):
-        from orbit_lite import codec  # noqa: PLC0415
-
+    if issubclass(message_type, betterproto.Message):
         return codec.encoder_of(message_type)
     if message_type is bytes:
         return _same_bytes
@@ -81,9 +75,7 @@ def decoder(message_type: type | Coded) -> Callable[[bytes], object]:
     """Return a function that decodes messages of one type. It raises SerializationError for invalid bytes."""
     if isinstance(message_type, Coded):
         return partial(message_type.convert, message_type.read)
-    if _is_betterproto(message_type):
-        from orbit_lite import codec  # noqa: PLC0415
-
+    if issubclass(message_type, betterproto.Message):
         return codec.decoder_of(message_type)
     if message_type is bytes:
         return bytes

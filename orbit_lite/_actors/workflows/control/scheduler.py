@@ -29,6 +29,7 @@ from contextvars import Context
 from typing import Any, Final, NamedTuple
 
 from orbit_lite._actors.definition import Catalog
+from orbit_lite._actors.queues.audit import audit
 from orbit_lite._actors.queues.batcher import Invoke
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.scheduled.deliveries import Deliveries
@@ -148,8 +149,6 @@ class Scheduler:
             methods = self._catalog.types[name].methods.values()
             workflows += [method for method in methods if is_workflow(method.function)]
         if workflows:
-            from orbit_lite._actors.queues.audit import audit  # noqa: PLC0415  (only for a node with workflows)
-
             self._spawn(audit(self._records, self._marks, workflows, self._has_queues), "audit of queued runs")
             if self._watch is None or self._watch.done():
                 self._watch = self._spawn(self._deploys.run(is_alone=self._is_alone), "watch over paused runs")
