@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import random
 import socket
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
@@ -22,11 +23,13 @@ from orbit_lite.raft import (
     WipedNode,
 )
 from orbit_lite.raft.trust import store_name
+from orbit_lite.rpc import Endpoint
 from orbit_lite.services import GrpcRaftTransport, start_raft_server
 from orbit_lite.services.raft import admission as raft_admission
 from orbit_lite.services.raft.admission import AdmissionService, Claim, JoinHandler, Verdict, ask_to_join
 from orbit_lite.services.raft.links import who_is_at
 from orbit_lite.storage import MemoryLogStore
+from orbit_lite.testing._relay import Relay
 
 pytestmark = pytest.mark.idle_time
 
@@ -248,6 +251,20 @@ async def test_a_node_that_takes_nothing_from_the_cluster_is_no_member_of_it(
     with pytest.raises(ChangeRefused, match="was not added: start it with --join"):
         await leader.admission.add(stranger.node_id, stranger.url)
     assert leader.consensus.get_cluster_nodes() == [leader.node_id]
+
+
+@pytest.mark.slow
+async def test_a_node_whose_first_entries_take_long_is_added(
+    stack: AsyncExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(raft_admission, "_STEP", 1.0)
+    leader = await Node("leader", stack, machines={"ledger": Ledger()}).start()
+    await leader.consensus.propose("ledger", random.randbytes(250_000))
+    newcomer = await Node("newcomer", stack, join=True, machines={"ledger": Ledger()}).start()
+    newcomer.consensus.peers.believe(await who_is_at(leader.transport.pool, leader.url))
+    async with Relay(Endpoint.parse(newcomer.url).port, rate=80_000) as relay:
+        await leader.admission.add(newcomer.node_id, relay.address)
+    assert newcomer.node_id in leader.consensus.core.configuration.voters
 
 
 class Ledger:
