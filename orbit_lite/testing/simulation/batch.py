@@ -35,6 +35,7 @@ EFFECTS = (
     "slow write",
     "message cut off",
     "message held back",
+    "message queued",
     "message lost",
     "message late",
     "message doubled",
@@ -50,6 +51,7 @@ EFFECTS = (
     "read at a follower",
     "operation given up",
     "change of membership refused",
+    "vote under steady load",
     "election",
     "restart",
 )

@@ -219,6 +219,7 @@ class Faults:
         return ""  # it counts once the node votes
 
     def _promote_soon(self, node: SimulatedNode, attempts: int) -> None:
+        """Try for a while. Faults may prevent the vote; it is then due after their end, see `ProgressChecks`."""
         leader = None if self.simulation.is_healing else self._settled_leader()
         if leader and node.node_id in leader.core.configuration.learners and self._change(leader, [node], 0.0, True):
             self.world.coverage["add voter"] += 1
@@ -322,6 +323,7 @@ class Faults:
         for node in self.nodes:
             node.damage, node.trap, node.disk.fails_next = 0.0, None, None
             self._fast_disk(node)
+            node.disk_delay = 0.0
             node.process.set_clock(rate=1.0)
             node.process.resume()
             if not node.is_up:

@@ -70,6 +70,7 @@ RULES = {
     "no false alarm": "a node that crashed is not taken for one on an older copy of its store",
     "exactly once": "a session's command takes effect once (thesis 6.3)",
     "linearizability": "the history of all clients has a sequential explanation",
+    "promotion": "without faults a learner gets its vote in time, also under steady writes (thesis 4.2.1)",
     "liveness": "without faults a leader is elected and a write is acknowledged in time",
     "convergence": "without faults all members apply the same entries in time",
     "no crash": "no input lets a node fail",

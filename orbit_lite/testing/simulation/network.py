@@ -7,7 +7,8 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from orbit_lite.model import AppendEntriesRequest
-from orbit_lite.raft import Outgoing, Response
+from orbit_lite.raft import InstallSnapshotRequest, Outgoing, Request, Response
+from orbit_lite.raft.core.log import wire_bytes
 from orbit_lite.testing.simulation._kernel import network as kernel
 from orbit_lite.testing.simulation._kernel.network import Call, Link, Weather
 from orbit_lite.testing.simulation._kernel.world import World
@@ -33,8 +34,21 @@ class Rpc(Call):
         self.sent = sent
         self.carried = carried
         done = partial(source.process.call_now, source.receive_response, self)
-        super().__init__(network, (source.name, target.name, ""), target.receive, done, network.rpc_timeout)
+        self.size = _data_bytes(carried.request)
+        super().__init__(network, (source.name, target.name, ""), target.receive, done)
+        if self.size:
+            source.carrying[sent.to] += 1
+            network.enqueue(self.link, 0, network.rpc_timeout, self.expire)  # no time limit runs while its bytes move
+        else:
+            network.after(network.rpc_timeout, self.expire)
         network.keep(self)
+
+
+def _data_bytes(request: Request) -> int:
+    """Return the size of a request's entries or chunk. Heartbeats and votes have none, so they never wait for data."""
+    if isinstance(request, AppendEntriesRequest):
+        return sum(wire_bytes(entry.command) for entry in request.entries)
+    return len(request.data) if isinstance(request, InstallSnapshotRequest) else 0
 
 
 class Network(kernel.Network["SimulatedNode"]):
@@ -43,6 +57,8 @@ class Network(kernel.Network["SimulatedNode"]):
     def __init__(self, world: World, *, rpc_timeout: float) -> None:
         super().__init__(world.after, world.stream("network"), world.coverage)
         self.rpc_timeout = rpc_timeout
+        #: Whether cores learn that their data is still on its way. A user's transport does not tell them.
+        self.reports_carrying = False
         self.tardy: dict[int, float] = {}
         self.answer_as: Callable[[Response], Response] = lambda response: response
         self._recent: list[Rpc] = []

@@ -7,7 +7,7 @@ ends with a call of `pump`.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
 from random import Random
@@ -81,6 +81,7 @@ class SimulatedNode:
         self.trap: tuple[str, int] | None = None
         self.damage = 0.0  # share of the snapshot chunks that it damages while sending
         self.maximum_write = self.write_seconds[1]  # the current maximum
+        self.disk_delay = 0.0  # seconds that its disk adds to each write
         self._random: Random = self.world.stream(f"node {self.node_id.key}")
         self.process = Process(self.world, ahead=self._random.random() * 1000.0)  # each start takes its clock over
         self.core: RaftCore = None  # type: ignore[assignment]  # set by start()
@@ -94,6 +95,7 @@ class SimulatedNode:
         self.configuration: Configuration | None = None  # as of the last applied entry
         self.proposals: dict[int, tuple[int, Attempt]] = {}
         self.reads: list[tuple[int, Attempt]] = []
+        self.carrying = Counter[NodeId]()  # its open requests with entries or a chunk, by receiver
         self.saving: Ready | None = None
         self._jobs: deque[tuple[Ready | None, Write]] = deque()
         self._held: list[LogEntry] = []
@@ -114,6 +116,8 @@ class SimulatedNode:
         stored = self.disk.load()
         self.core = RaftCore(self.node_id, self.config, stored, now=self.process.time(), random=self._random.random)
         self.core.is_thrifty = True
+        if self.network.reports_carrying:
+            self.core.is_carrying = lambda node_id: self.carrying[node_id] > 0
         self.invariants.started(self, stored)
         self.world.note(self.name, f"starts: {self._shown()} log …{self.core.last_index}")
         self.pump()
@@ -208,6 +212,8 @@ class SimulatedNode:
             self.world.after(self.network.weather.minimum_delay, rpc.expire)  # connection refused
 
     def receive_response(self, rpc: Rpc, result: Response | OrbitError) -> None:
+        if rpc.size:
+            self.carrying[rpc.sent.to] -= 1
         response = None if isinstance(result, OrbitError) or not self.accepts(rpc.target) else result
         self.world.step(ANSWERED, self.number, rpc.target.number, response.term if response else -1)
         if response and self.world.trace is not None:
@@ -336,7 +342,8 @@ class SimulatedNode:
         least = self.write_seconds[0]
         if self.maximum_write > 0.1:
             self.world.coverage["slow write"] += 1
-        self.world.after(least + self._random.random() * (self.maximum_write - least), self._written, self.incarnation)
+        seconds = least + self._random.random() * (self.maximum_write - least)
+        self.world.after(seconds + self.disk_delay, self._written, self.incarnation)
 
     def _written(self, incarnation: int) -> None:
         """Finish a write, even of a suspended process. When a process died, `kill` has settled its writes."""

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
+from math import inf
 from random import Random
 from typing import Any
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft import Configuration, Member, RaftConfig, Role, StateMachine, Stored, bootstrap_state
 from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, Report, duration
+from orbit_lite.testing.simulation._kernel.hardware import Hardware
 from orbit_lite.testing.simulation._kernel.world import Violation
+from orbit_lite.testing.simulation._progress import ProgressChecks, fit_for_load
 from orbit_lite.testing.simulation.adversary import Adversary, worst_config
 from orbit_lite.testing.simulation.client import SimulatedClient
 from orbit_lite.testing.simulation.disk import SimulatedDisk
@@ -26,6 +29,7 @@ from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 __all__ = ["Plan", "Report", "Simulation"]
 
 _MOST_ACTIONS = 2_000  # the limit for one run; runs of ordinary length have fewer
+_LOADED_SHARE = 0.25  # of the runs without an adversary: they end with a join under steady load
 
 
 class Simulation(Driver):
@@ -55,7 +59,15 @@ class Simulation(Driver):
         has_adversary = luck() < config.adversary and bool(config.faults) and not plan.calm
         if has_adversary and config.raft is None:
             self.raft = worst_config(self.raft, luck)
+        # The load is made for the default times and for small states.
+        is_standard = state_machine is KeyValueMachine and config == SimulationConfig(steps=config.steps)
+        self._ends_under_load = is_standard and not has_adversary and world.stream("load").random() < _LOADED_SHARE
+        if self._ends_under_load:
+            self.raft = fit_for_load(self.raft)
+        self._hardware = Hardware(world, is_ideal=plan.calm or not config.faults)
         self.network = Network(world, rpc_timeout=config.rpc_timeout)
+        self.network.rate = self._hardware.rate
+        self.network.reports_carrying = not self._hardware.is_ideal
         self.invariants = Invariants(world)
         self.by_id: dict[NodeId, SimulatedNode] = {}
         self._random = world.stream("cluster")
@@ -124,6 +136,7 @@ class Simulation(Driver):
         if self.config.faults and not self.plan.calm:
             self.network.weather = weather(*draws)
         for node in self.nodes:
+            node.disk_delay = self._hardware.disk_delay(node.name)
             node.start()
         for client in self.clients:
             self.world.after(0.5 + self._random.random(), client.begin)
@@ -140,7 +153,7 @@ class Simulation(Driver):
     # ---------------------------------------------------------------- the end
 
     def _recover(self) -> None:
-        """End all faults, and check that a leader, a write and equal states follow in time."""
+        """End all faults, and check that a leader, a write, equal states and all votes follow in time."""
         world, invariants = self.world, self.invariants
         self.faults.end()
         patience = self.config.recovery * self.raft.election_timeout_max
@@ -152,9 +165,19 @@ class Simulation(Driver):
         world.run_until(lambda: self._has_converged(invariants.acknowledged_index) or world.now > deadline)
         if world.now > deadline:
             raise Violation("convergence", f"not in {patience:g} s without faults: {self._state()}", time=world.now)
+        self._check_progress(patience)
         invariants.check_acknowledged()
         self._check_replicas()
         self._check_history()
+
+    def _check_progress(self, patience: float) -> None:
+        for client in self.clients:
+            client.quiet_until = inf  # under the tiny limits of most runs, they write faster than a learner can follow
+        nodes = [node for node in self.nodes if node not in self.faults.wiped]
+        checks = ProgressChecks(self.world, self.network, nodes, self.leader, patience)
+        checks.promote_learners()
+        if self._ends_under_load:
+            checks.join_under_load()
 
     def _has_converged(self, index: int) -> bool:
         leader = self.leader()

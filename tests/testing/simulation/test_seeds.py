@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from orbit_lite.raft import RaftConfig
-from orbit_lite.raft.core import quorum
+from orbit_lite.raft.core import learners, quorum
 from orbit_lite.testing.simulation import EFFECTS, KINDS, SimulationConfig, check_linearizability, run, run_seed
 
 
@@ -75,3 +75,12 @@ def test_a_majority_that_is_none_is_noticed(monkeypatch: pytest.MonkeyPatch) -> 
     """Each rule is taken out once by `nox -s mutation`; this one shows that the checks bite at all."""
     monkeypatch.setattr(quorum, "reached_by_majority", max)
     assert any(run_seed(seed, 3).rule for seed in range(20))
+
+
+def test_a_vote_that_never_comes_under_steady_load_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+    config = SimulationConfig(steps=100)
+    reports = (run_seed(seed, config=config) for seed in range(40))
+    loaded = next(report for report in reports if "vote under steady load" in report.coverage)
+    assert loaded.ok
+    monkeypatch.setattr(learners, "_needed_index", lambda raft, _: raft.commit)
+    assert run_seed(loaded.seed, config=config).rule == "promotion"

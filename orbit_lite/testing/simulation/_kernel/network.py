@@ -2,12 +2,14 @@
 
 Links have a direction, so a cut can be one-way. A call ends once, by its answer or its time limit. Its request may
 arrive long after that, even at a node that was restarted meanwhile, as in a real network that holds back messages.
+
+A link may have a rate. Messages with a size then wait in its queue, which has no limit, and leave one after the other.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 from functools import partial
@@ -24,6 +26,8 @@ _Host = TypeVar("_Host")
 Link: TypeAlias = tuple[str, str, str]
 #: Takes seconds, a function and its arguments, as `World.after` and `loop.call_later` do.
 Schedule: TypeAlias = Callable[..., object]
+#: The seconds that each message needs on its link, and what follows then. The first message is being sent.
+_Queue: TypeAlias = deque[tuple[float, Callable[[], object]]]
 
 
 def links(senders: Iterable[str], receivers: Iterable[str], *ways: str) -> list[Link]:
@@ -68,6 +72,9 @@ class Network(Generic[_Host]):
         self.coverage = coverage
         self.hosts: dict[str, _Host] = {}
         self.weather = Weather()
+        #: Bytes a second that each link sends.
+        self.rate = inf
+        self._queues: dict[Link, _Queue] = {}  # only of the links that are sending
         self._delays: dict[Link, list[float]] = {}  # one for each fault; inf: a cut
         self._held: dict[Link, list[Callable[[], object]]] = {}
 
@@ -97,10 +104,15 @@ class Network(Generic[_Host]):
                 self.after(self.random.random() * spread, deliver)
 
     def heal(self) -> None:
-        """End all faults."""
+        """End all faults, and lift the rate."""
         self.weather.lost = self.weather.doubled = self.weather.late = 0.0
         self._delays.clear()
         self.release()
+        self.rate = inf
+        for queue in self._queues.values():
+            for _, on_sent in queue:
+                on_sent()
+        self._queues.clear()
 
     # ------------------------------------------------------------ messages
 
@@ -113,8 +125,30 @@ class Network(Generic[_Host]):
         weather = self.weather
         return weather.minimum_delay + self.random.random() * (weather.maximum_delay - weather.minimum_delay)
 
-    def send(self, link: Link, deliver: Callable[..., object], *arguments: Any) -> bool:
-        """Call `deliver` when the message arrives. Return False if it never will."""
+    def enqueue(self, link: Link, size: int, delay: float, call: Callable[..., object], *arguments: Any) -> None:
+        """Make a call `delay` seconds after the link has sent its queue, and then `size` more bytes."""
+        if self.rate == inf or link[0] == link[1]:
+            self.after(delay, call, *arguments)
+            return
+        queue = self._queues.setdefault(link, deque())
+        queue.append((size / self.rate, partial(self.after, delay, call, *arguments)))
+        if len(queue) == 1:
+            self.after(size / self.rate, self._dequeue, link, queue)
+        elif size:
+            self.coverage["message queued"] += 1
+
+    def _dequeue(self, link: Link, queue: _Queue) -> None:
+        if self._queues.get(link) is not queue:
+            return  # `heal` has sent it
+        _, on_sent = queue.popleft()
+        on_sent()
+        if queue:
+            self.after(queue[0][0], self._dequeue, link, queue)
+        else:
+            del self._queues[link]
+
+    def send(self, link: Link, deliver: Callable[..., object], *arguments: Any, size: int = 0) -> bool:
+        """Call `deliver` when the message arrives. Return False if it never will. size: bytes; 0 passes the queue."""
         weather, random = self.weather, self.random.random
         if link in self._held:
             self.coverage["message held back"] += 1
@@ -128,7 +162,10 @@ class Network(Generic[_Host]):
         if luck > 1 - weather.late:
             self.coverage["message late"] += 1
             delay += random() * weather.late_by
-        self.after(delay, deliver, *arguments)
+        if size:
+            self.enqueue(link, size, delay, deliver, *arguments)
+        else:
+            self.after(delay, deliver, *arguments)
         if weather.doubled and random() < weather.doubled:
             self.coverage["message doubled"] += 1
             self.after(delay * random() * 2, deliver, *arguments)
@@ -146,6 +183,9 @@ class Network(Generic[_Host]):
 class Call:
     """Sends a request. serve: gets the call when it arrives, and replies. done: gets the answer or an OrbitError."""
 
+    #: Bytes of the request, unless a subclass knows them. Answers pass the queue.
+    size = 200
+
     def __init__(
         self,
         network: Network[Any],
@@ -158,7 +198,7 @@ class Call:
         self.link = link
         self._done: Callable[[Any], object] | None = done  # until the call has ended
         self._is_answered = False
-        if not network.send(link, serve, self):
+        if not network.send(link, serve, self, size=self.size):
             self.on_lost()
         if timeout < inf:
             network.after(timeout, self.expire)

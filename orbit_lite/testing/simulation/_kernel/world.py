@@ -89,12 +89,12 @@ class World:
         self.at(end := self.now + seconds, lambda: None)
         self.run_until(lambda: self.now >= end)
 
-    def wait(self, missing: Callable[[], str], seconds: float, *, every: float = 0.1) -> None:
+    def wait(self, missing: Callable[[], str], seconds: float, *, every: float = 0.1, rule: str = "liveness") -> None:
         """Let time pass until `missing` names nothing more. Raises Violation if that takes longer than `seconds`."""
         end = self.now + seconds
         while problem := missing():
             if self.now > end:
-                self.fail("liveness", f"after {seconds:g} s without faults: {problem}")
+                self.fail(rule, f"after {seconds:g} s without faults: {problem}")
             self.sleep(every)
 
     def clean_up(self) -> None:

@@ -17,6 +17,7 @@ from orbit_lite.directory.replicated.machine import Change, PlacementChange
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.raft import Configuration, Member, bootstrap_state
 from orbit_lite.storage import MemoryLogStore
+from orbit_lite.testing.simulation._kernel.hardware import Hardware
 from orbit_lite.testing.simulation._kernel.network import Network, Weather
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import World
@@ -36,6 +37,8 @@ class Cluster:
         self.world = world
         self.network = Network[Node](world.after, world.stream("network"), world.coverage)
         self.network.weather = Weather(minimum_delay=0.0, maximum_delay=0.002, late_by=TIMEOUT)
+        self._hardware = Hardware(world)
+        self.network.rate = self._hardware.rate
         #: The latest process of each node, by name.
         self.nodes = self.network.hosts
         self.names = [f"n{number + 1}" for number in range(voters + learners)]
@@ -64,6 +67,7 @@ class Cluster:
         rate = 1 - CLOCK_DRIFT * luck.choice((0.0, 1.0, luck.random()))
         process = Process(self.world, name, rate=rate, ahead=luck.uniform(0.0, 1000.0))
         log = Log(NodeId(name), disk, process, self.network, luck.random)
+        log.disk_delay = self._hardware.disk_delay(name)
         node = self.nodes[name] = Node(log, self, incarnation=next(self._lives) << 10, is_old=is_old)
         self.world.note(name, f"starts{' as an earlier release' * is_old}, its clock runs at {rate:.3f}")
         node.log.machine.listen(partial(self._follow, node))

@@ -59,6 +59,7 @@ class Log:
         self.core.is_thrifty = True
         self.machine = DirectoryMachine()
         self.write_time = self.apply_time = 0.0
+        self.disk_delay = 0.0  # seconds that each write takes without a fault
         self._network = network
         self._due = math.inf
         self._committed: deque[LogEntry] = deque()
@@ -80,8 +81,9 @@ class Log:
                     self.process.call_later(self.apply_time, self._apply, ready.committed[-1].index)
                 else:
                     self.process.call_soon(self._apply, ready.committed[-1].index)
-            if ready.must_persist and self.write_time:
-                self.process.call_later(self.write_time, self._save_late, ready)
+            write_time = self.write_time + self.disk_delay
+            if ready.must_persist and write_time:
+                self.process.call_later(write_time, self._save_late, ready)
             else:
                 self._save(ready)
         if core.next_deadline < self._due:

@@ -32,6 +32,7 @@ LEASE_RULES = {
     "length": "A node never counts on a longer lease than the log has for it.",
     "no false failover": "A change of the leader or the voters costs no node its lease.",
     "liveness": "Some leases after the last fault, each actor answers.",
+    "promotion": "Some leases after the last fault, each learner can get its vote.",
     "no crash": "No task of a node ends with an unexpected error.",
 }
 #: The kinds of faults, with their weights.
@@ -131,7 +132,21 @@ class _LeaseSimulation(Driver):
         self._network.heal()
         for node in list(cluster.nodes.values()):
             self._revive(node)
-        cluster.await_answers(4 * cluster.lease_duration + 10 * FAILOVER + _WRITES * self._slowest)
+        patience = 4 * cluster.lease_duration + 10 * FAILOVER + _WRITES * self._slowest
+        cluster.await_answers(patience)
+        self.world.wait(self._promote_next, patience, rule="promotion")
+
+    def _promote_next(self) -> str:
+        """Ask for the vote of a learner. Return what is missing; empty once all nodes vote."""
+        leader = self._cluster.leader
+        if leader is None or not leader.process.runs:
+            return "nobody leads"
+        learners = leader.log.core.configuration.learners
+        if not learners:
+            return ""
+        name = min(learners).key
+        self._change_voter(leader, [name])
+        return f"{name} has no vote"
 
     def _act(self, action: Action) -> None:
         """Strike now, or at the next step of a failover, where a fault does most harm."""

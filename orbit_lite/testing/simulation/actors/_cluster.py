@@ -14,6 +14,7 @@ from orbit_lite.actors import ActorRegistry
 from orbit_lite.model import LiteKind, NodeId
 from orbit_lite.testing._deploy import deployed
 from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, duration
+from orbit_lite.testing.simulation._kernel.hardware import Hardware
 from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation._kernel.process import running
 from orbit_lite.testing.simulation._kernel.world import Violation, World
@@ -150,6 +151,7 @@ class Cluster:
         self.is_healing = True
         self._log.ambush = None
         self.network.heal()
+        self._log.disk_delays.clear()
         self.network.mean_delay, self._log.delay, self._log.trouble = 0.0005, 0.001, 0.0
         for node_id, member in list(self.hosts.items()):
             member.process.resume()
@@ -192,6 +194,9 @@ class ClusterSimulation(Cluster, Driver):
             self.network.weather.lost = luck.choice((0.0, 0.002, 0.02))
             self._log.trouble = luck.choice((0.0, 0.05, 0.3))
             self._log.delay = luck.choice((0.001, 0.005, 0.05))
+            hardware = Hardware(self.world)
+            self.network.rate = hardware.rate
+            self._log.disk_delays = {node_id: hardware.disk_delay(node_id.key) for node_id in self.nodes}
 
     def _act(self, action: Action) -> None:
         self.world.coverage[action.kind] += 1

@@ -33,6 +33,8 @@ _PAUSE = 0.2
 _ELECTION = 0.5, 2.0
 #: Most seconds that an entry may arrive late.
 _LATE = 12.0
+#: Entries have a connection of their own, so calls do not wait behind them.
+_CONNECTION = "log"
 
 
 class Machine(Protocol):
@@ -76,6 +78,8 @@ class Log:
         self.term = 1
         self.trouble = 0.0
         self.delay = 0.002
+        #: Seconds by which the disk of a member delays each entry.
+        self.disk_delays: dict[NodeId, float] = {}
         #: Called once with the author of the next entry about actors, at the moment when it is committed.
         self.ambush: Callable[[NodeId], object] | None = None
         #: Sees each proposal first, and returns whether it never leaves its node.
@@ -150,7 +154,9 @@ class Log:
             if luck < 3 * chance:
                 self.world.after(self._random.uniform(0.0, _LATE), self._take, proposal.copy())
                 self.world.coverage["entry doubled"] += 1
-            self.world.after(self.network.latency(), self._take, proposal)
+            author = proposal.replica.node_id
+            link = author.key, (self.leader or author).key, _CONNECTION
+            self.network.enqueue(link, len(proposal.data), self.network.latency(), self._take, proposal)
 
     def _lose(self, proposal: Proposal, what: str) -> None:
         self.world.coverage[what] += 1
@@ -182,7 +188,9 @@ class Log:
             else:
                 proposal.replica.waiting[index] = proposal.answer
         for replica in self.replicas.values():
-            self.world.after(self.network.latency(), self._tell, replica, index)
+            link = (self.leader or replica.node_id).key, replica.node_id.key, _CONNECTION
+            delay = self.network.latency() + self.disk_delays.get(replica.node_id, 0.0)
+            self.network.enqueue(link, len(proposal.data), delay, self._tell, replica, index)
         if self.ambush is not None and proposal.machine == ACTORS:
             strike, self.ambush = self.ambush, None
             strike(proposal.replica.node_id)

@@ -8,6 +8,7 @@ from functools import partial
 from orbit_lite.directory.etcd.keys import OWNERS, member_key
 from orbit_lite.model import NodeId
 from orbit_lite.testing.simulation._kernel.driver import Action, Driver, Plan, Report, draw_weighted, full_plan
+from orbit_lite.testing.simulation._kernel.hardware import Hardware
 from orbit_lite.testing.simulation._kernel.network import between
 from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation.directory.cluster import LEASE, Cluster
@@ -75,6 +76,7 @@ class _DirectorySimulation(Driver):
         if not self.plan.calm:
             self._network.weather.lost = self._cluster.random.choice((0.0, 0.0, 0.01))
             self._network.weather.late = self._cluster.random.choice((0.0, 0.05, 0.15))
+            self._network.rate = Hardware(self.world).rate
         self._use()
 
     def _draw_actions(self) -> Iterator[Action]:

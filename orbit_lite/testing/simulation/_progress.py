@@ -1,0 +1,104 @@
+"""Checks that a Raft cluster without faults gets ahead: learners get their votes, also under steady writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from orbit_lite.model import LiteCommand, LiteKind
+from orbit_lite.raft import ChangeRefused, Member, NotLeader, ProposalDropped, RaftConfig
+from orbit_lite.testing.simulation._kernel.network import Weather, between
+from orbit_lite.testing.simulation._kernel.world import World
+from orbit_lite.testing.simulation.network import Network
+from orbit_lite.testing.simulation.node import SimulatedNode
+
+#: The steady load: one such entry in so many seconds. No state machine sees it.
+_ENTRY = LiteCommand(LiteKind.NOOP, "", 0, bytes(100))
+_INTERVAL = 0.02
+#: Bytes a second on each link. The load takes up to a third of that.
+_RATES = 50_000.0, 1_250_000.0
+#: What holds a new node back: seconds that its messages take, and that its disk adds to a write.
+_HANDICAPS = (0.1, 0.0), (0.04, 0.02), (0.0, 0.06)
+
+
+def fit_for_load(config: RaftConfig) -> RaftConfig:
+    """Return the configuration without the tiny limits under which no distant node could keep up."""
+    return RaftConfig(
+        snapshot_entries=40,
+        snapshot_trailing_entries=config.snapshot_trailing_entries,
+        heartbeat_interval=config.heartbeat_interval,
+        lease_reads=config.lease_reads,
+    )
+
+
+@dataclass(frozen=True)
+class ProgressChecks:
+    """Acts as an operator would. nodes: all that still have their stores. patience: seconds for each step."""
+
+    world: World
+    network: Network
+    nodes: Sequence[SimulatedNode]
+    leader: Callable[[], SimulatedNode | None]
+    patience: float
+
+    def promote_learners(self) -> None:
+        """Give each learner its vote. Raises Violation."""
+        self.world.wait(self._promote_next, self.patience, rule="promotion")
+
+    def join_under_load(self) -> None:
+        """Add a distant or slow node while entries never pause. Raises Violation unless it votes and commits go on."""
+        world = self.world
+        leader = self.leader()
+        outsiders = [node for node in self.nodes if leader is not None and not leader.core.is_member(node.node_id)]
+        if not outsiders:
+            return
+        newcomer = outsiders[0]
+        random = world.stream("steady load")
+        distance, newcomer.disk_delay = random.choice(_HANDICAPS)
+        self.network.weather = Weather(minimum_delay=0.001, maximum_delay=0.001)  # in order, as on a connection
+        self.network.rate = random.choice(_RATES)
+        self.network.delay(between([newcomer.name], [node.name for node in self.nodes]), distance, float("inf"))
+        world.note(newcomer.name, f"joins under load: {distance} s away, its disk {newcomer.disk_delay} s slower")
+        self._write_steadily()
+        world.wait(lambda: self._add_learner(newcomer), self.patience)
+        self.promote_learners()
+        goal = max(node.core.last_index for node in self.nodes) + 1
+        world.wait(lambda: "" if newcomer.applied >= goal else f"{newcomer.name} lacks entry {goal}", self.patience)
+        world.coverage["vote under steady load"] += 1
+
+    def _write_steadily(self) -> None:
+        self.world.after(_INTERVAL, self._write_steadily)
+        leader = self.leader()
+        if leader is not None:
+            with suppress(NotLeader, ProposalDropped):
+                leader.core.propose([_ENTRY], leader.process.time())
+            leader.pump()
+
+    def _add_learner(self, node: SimulatedNode) -> str:
+        """Return why the node is no member yet; empty once that is committed."""
+        leader = self.leader()
+        if leader is None or leader.core.is_changing:
+            return "no leader has a committed configuration"
+        if leader.core.configuration.member(node.node_id) is None:
+            return _ask(leader, Member(node.node_id, voter=False))
+        return ""
+
+    def _promote_next(self) -> str:
+        """Return why some learner has no vote yet; empty once all votes are committed."""
+        leader = self.leader()
+        if leader is None or leader.core.is_changing:
+            return "no leader has a committed configuration"
+        for node in self.nodes:
+            if node.node_id in leader.core.configuration.learners:
+                return _ask(leader, Member(node.node_id))
+        return ""
+
+
+def _ask(leader: SimulatedNode, member: Member) -> str:
+    """Ask for a change, and return why it is not complete."""
+    try:
+        leader.change(member, member.node_id)
+    except (ChangeRefused, NotLeader) as error:
+        return error.message
+    return f"the change of {member.node_id.key} is not committed"
