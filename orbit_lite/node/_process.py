@@ -70,14 +70,12 @@ def exit_by(deadline: float, status: int) -> None:
     Python would wait for any task that ignores its cancellation, and any thread of an executor, as of `to_thread`.
     """
     loop = asyncio.get_running_loop()
-    ours = threading.main_thread(), threading.current_thread()
-    threads = [thread for thread in threading.enumerate() if not thread.daemon and thread not in ours]
 
     def watch() -> None:
         time.sleep(max(deadline - time.monotonic(), _EXIT_GRACE))
-        names = [thread.name for thread in threads if thread.is_alive()]
-        if names or not loop.is_closed():
-            _exit(status, f"the node has stopped, and exits without waiting for {', '.join(names) or 'its tasks'}")
+        is_exiting = getattr(threading, "_SHUTTING_DOWN", False)  # else the caller of `serve` goes on with other work
+        if is_exiting or not loop.is_closed():
+            _exit(status, "the node has stopped, and exits without waiting for the threads or tasks that are left")
 
     with suppress(RuntimeError):  # the system allows no more threads
         start_thread(watch, "exit")

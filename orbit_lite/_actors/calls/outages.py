@@ -4,6 +4,8 @@ A request has *met an outage* if the cluster has failed it, or its time has run 
 did not answer. The node notes that on the request's error, on the method that has made the request, and on the accepted
 work behind both. If that method then fails, its own error has met the outage too, whatever its code has raised. Replies
 carry the note to other nodes. So it reaches a step or a scheduled call from any depth.
+
+A request that a stopping node has refused or cut off counts the same.
 """
 
 from __future__ import annotations
@@ -15,6 +17,7 @@ from typing import Protocol
 from orbit_lite._actors.backlog.waits import current_waits
 from orbit_lite._actors.call import current_call
 from orbit_lite.errors import (
+    DrainingError,
     Executed,
     InvocationFailed,
     OrbitError,
@@ -59,6 +62,7 @@ def note_failure(database: Database | None, error: BaseException, began: float, 
     waits = current_waits.get()
     if waits is not None and not is_answer(error):
         waits.has_failed_request = True
+    has_met = has_met or isinstance(error, DrainingError)
     is_during_outage = database is not None and database.last_outage >= began
     if not (has_met or has_met_outage(error) or (is_during_outage and not is_answer(error))):
         return

@@ -2,7 +2,6 @@
 
 states      the states of a run and of a step, and their transitions
 rows        a run, a step and a signal; `links` has the parts that name other runs, and `encoding` their bytes
-results     the JSON of a step's result, and its notes
 failures    the tracebacks of failed attempts and runs
 problems    what the saved sentences of a row mean
 spaces      where the rows lie in their actor, and how a turn reads and writes them

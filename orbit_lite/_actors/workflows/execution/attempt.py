@@ -3,12 +3,13 @@
 An attempt begins only when its row and all earlier rows are durable. `outside` and `in_cluster` run its function, and
 `progress` tells how its result is saved.
 
-An exception means one of five things:
+An exception means one of six things:
 
     the step has failed             That is saved, and counts as an attempt. A retry may follow.
     the cluster could not serve it  The step is put off for a while, and that counts as no attempt.
     an actor's node has other code  The same, for a step that changes actors; see `old_nodes`.
     the database was out            The same, whatever the step has raised; see `calls.outages`.
+    a drain may have caused it      The same, if a request has failed or the time has run out during the drain.
     its actor or node has failed    The execution ends, and saves nothing. The next execution makes the same attempt.
 """
 
@@ -24,9 +25,9 @@ from typing import Final
 
 from orbit_lite._actors.backlog.waits import current_waits
 from orbit_lite._actors.call import ActorCall, current_call
+from orbit_lite._actors.calls.outages import is_answer
 from orbit_lite._actors.runs.failures import Failure, class_path
 from orbit_lite._actors.runs.links import MadeCall
-from orbit_lite._actors.runs.results import write_step_result
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent, StepState
 from orbit_lite._actors.threads import Lane, StepJobs, current_step
@@ -43,9 +44,11 @@ from orbit_lite._actors.workflows.replay.failures import texts_of
 from orbit_lite._actors.workflows.replay.queued_calls import slot_holder
 from orbit_lite._actors.workflows.replay.requests import Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
+from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
 from orbit_lite._actors.workflows.step_waits import StepWaits
+from orbit_lite._values.step_results import write_step_result
 from orbit_lite.backoff import Backoff
-from orbit_lite.errors import SerializationError, TimeoutError, has_met_outage, quote
+from orbit_lite.errors import OrbitError, SerializationError, TimeoutError, has_met_outage, quote
 from orbit_lite.model import Attempt
 from orbit_lite.model._limits import LONGEST_SHARED_STEP
 from orbit_lite.model.shards import node_of
@@ -339,7 +342,14 @@ class StepAttempt(ABC):
             has_unsaved_result=public is not raised,
         )
 
+    def _has_failed_request(self, error: BaseException) -> bool:
+        """Return whether the cluster has failed a request. Those of a worker process show only in its exception."""
+        refusals = [link for link in chain_of(error) if isinstance(link, OrbitError) and not is_answer(link)]
+        return self.waits.has_failed_request or bool(refusals)
+
     async def _fail(self, error: BaseException) -> None:
+        if self._host.engine.is_draining and (self._has_failed_request(error) or self._limit.expired()):
+            self.waits.has_met_outage = True
         if isinstance(error, _Unsaved):
             self._has_unsaved_result = True
             error = error.as_public()

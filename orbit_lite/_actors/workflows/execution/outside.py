@@ -12,15 +12,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import cast
 
-from orbit_lite._actors.calls.outages import is_answer
 from orbit_lite._actors.runs.rows import StepRow
 from orbit_lite._actors.threads import Lane, NotBegun
 from orbit_lite._actors.workflows.activation.effects import Effect
 from orbit_lite._actors.workflows.activation.runners import Question
 from orbit_lite._actors.workflows.execution.attempt import FailedElsewhere, StepAttempt
-from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
 from orbit_lite._runtime.django import AsyncStep
-from orbit_lite.errors import InvocationFailed, OrbitError, has_met_outage
+from orbit_lite.errors import InvocationFailed, has_met_outage
 
 
 class OutsideAttempt(StepAttempt):
@@ -118,9 +116,7 @@ class OutsideAttempt(StepAttempt):
             effect.error = self._as_told(error)
             effect.describe = partial(self._describe, error)
             self.waits.has_met_outage |= has_met_outage(error)
-            # The requests of a worker process show only in its exception.
-            refusals = [link for link in chain_of(error) if isinstance(link, OrbitError) and not is_answer(link)]
-            effect.has_failed_request = self.waits.has_failed_request or bool(refusals)
+            effect.has_failed_request = self._has_failed_request(error)
             raise
         finally:
             effect.task = None

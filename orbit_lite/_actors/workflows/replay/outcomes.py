@@ -11,7 +11,6 @@ from collections.abc import Collection, Sequence
 from heapq import heappop, heappush
 from typing import Final
 
-from orbit_lite._actors.runs.results import read_step_result
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.states import StepKind, StepState
 from orbit_lite._actors.workflows.replay.additions import may_lead_on
@@ -23,6 +22,7 @@ from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._actors.workflows.replay.tasks.onsets import Onsets
 from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 from orbit_lite._values.changes.stamps import INPUT
+from orbit_lite._values.step_results import read_step_result
 from orbit_lite.errors import OrbitError
 
 #: The last failures of steps whose original exceptions are kept for the log.
