@@ -22,6 +22,7 @@ _SIGN = 5.0
 async def unless_silent(answer: Awaitable[R], connection: Connection, timeout: float) -> R:
     """Return the answer. Raises TimeoutError once its connection has received nothing for `timeout` seconds."""
     loop = connection.loop
+    timer: asyncio.TimerHandle
 
     def look() -> None:
         nonlocal timer
