@@ -54,6 +54,7 @@ from orbit_lite._actors.turns.writers import current_turn
 from orbit_lite._values.arguments import hold_arguments, json_copy, parse_result, render_arguments, render_json
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import (
+    AddressableNotFound,
     ConfigurationError,
     DrainingError,
     Executed,
@@ -446,6 +447,10 @@ class Dispatcher:
             except Moved:
                 forwards = min(forwards, 1)  # it reached its actor, so this is no routing loop
             except OrbitError as error:
+                if isinstance(error, AddressableNotFound) and cell is None and "$" in call.method and sink is None:
+                    answer = await self._shared.hooks.serve_without_host(call)
+                    if answer is not None:
+                        return (json_copy if is_own else render_json)(answer, "the result")
                 may_wait = call.is_accepted and cell is None and waited < PRESUMED_DEADLOCK
                 if may_wait and (is_own or self._coordinates(call)):
                     pause = min(0.1 + waited / 10, 2.0)

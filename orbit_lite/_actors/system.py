@@ -168,6 +168,7 @@ class ActorSystem(Dispatcher):
             makers=makers,
             make_context=context_for,
             serve_system_method=lambda *served: self._workflows.load().serve(*served),
+            serve_without_host=lambda call: self._workflows.load().serve_without_host(call),
             serve_without_cell=lambda call: self._workflows.load().cold.answer(call),  # noqa: PLW0108
             system_methods=SYSTEM_METHODS,
             guards=GUARDS,

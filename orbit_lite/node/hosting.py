@@ -139,6 +139,13 @@ class Hosting:
             values = {node.capabilities.tags.get(tag) for node in _running(members)}
             return values.isdisjoint((None, *other_than))
 
+        def is_hosted(actor_type: str) -> bool:
+            database = actors._shared.database
+            if registry.get(actor_type) is not None or (database is not None and database.has_strangers):
+                return True
+            return any(actor_type in node.capabilities.addressable_types for node in _running(members))
+
+        actors._workflows.engine.missing.is_hosted = is_hosted
         steps = allowed_version("steps", STEPS_VERSION, config.compatible_with)
         actors._workflows.engine.has_receipts = lambda: steps > 1 and all_have(RECEIPTS_TAG)
         actors._workflows.engine.is_upgraded = lambda: steps > 2 and all_have(STEPS_TAG)

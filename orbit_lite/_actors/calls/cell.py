@@ -48,6 +48,8 @@ class Hooks(NamedTuple):
     serve_system_method: Callable[[Cell, ActorCall, Any], Coroutine[Any, Any, Any]]
     #: Gets the call of a system method before its actor is looked for. Returns its result; None if it needs a cell.
     serve_without_cell: Callable[[ActorCall], Awaitable[object]]
+    #: The same for such a call after no node was found that hosts its type.
+    serve_without_host: Callable[[ActorCall], Awaitable[object]]
     #: The kinds of system methods.
     system_methods: SystemMethods
     #: Forbid uses of the state.

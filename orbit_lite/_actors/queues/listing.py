@@ -13,7 +13,9 @@ from orbit_lite._actors.queues.rows import AGES, HOLDERS, SUMMARY, Summary
 from orbit_lite._actors.runs.layout import QUEUE
 from orbit_lite._actors.runs.links import Ticket
 from orbit_lite._actors.runs.reading import latest_rows
+from orbit_lite._store.keys import after
 from orbit_lite.model import AddressableReference, Records
+from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.model._rows import ActorPage, GetRows, ScanActors, ScanRows
 
 
@@ -36,6 +38,15 @@ async def is_paused(records: Records, queue: str) -> bool:
     """Return whether an operator has paused a queue."""
     data = await _first_saved(records, queue, SUMMARY.name)
     return data is not None and SUMMARY.parse(json.loads(data)).is_paused
+
+
+async def holder_types(records: Records, queue: str) -> set[str]:
+    """Return the actor types of the runs that hold a queue's slots. It reads one page, which has the oldest tickets."""
+    prefix = HOLDERS.name.encode()
+    query = partial(ScanRows, space=QUEUE, start=prefix, end=after(prefix))
+    page = await latest_rows(records, AddressableReference.of(QUEUE_TYPE, queue), query)
+    holders = [HOLDERS.parse(json.loads(data)) for _, data in page.rows if data]
+    return {actor_from_text(holder.ticket.actor).addressable_type for holder in holders}
 
 
 async def _first_saved(records: Records, queue: str, *keys: str) -> bytes | None:

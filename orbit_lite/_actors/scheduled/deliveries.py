@@ -366,7 +366,7 @@ class Deliveries:
         self._next_warnings[actor_type] = now + _NO_HOST_WARNING_INTERVAL
         _log.warning(
             "no node hosts %s, so its runs wait, and runs that have begun keep their slots in queues: "
-            "deploy its code, or see `orbit-lite actors rename` and `orbit-lite actors delete`",
+            "deploy its code, or see `orbit-lite workflows terminate` and `orbit-lite actors rename`",
             actor_type,
         )
 

@@ -14,6 +14,7 @@ The files here are what callers and the lower floors see:
     launching, keywords     what `launch` does; which keyword arguments it and `step` pass on
     messages, keyed_calls   the forms of the calls about runs
     guards, deadlocks, deliveries, step_waits       what workflows add to turns, transactions and scheduled calls
+    missing                 names the types that no node hosts
     launchers, telemetry    who has launched a run; its metrics and spans
 
 `orbit_lite._actors.runs` has the saved rows, and their states.

@@ -11,6 +11,7 @@ from dataclasses import astuple
 from functools import partial
 
 from orbit_lite._actors.runs.marks import MARKS, distrust_marks, is_mark
+from orbit_lite._actors.workflows.actions import operation_in
 from orbit_lite._actors.workflows.deliveries import is_paused_run
 from orbit_lite._admin.data.audit import AUDIT
 from orbit_lite._store.journal import Journal
@@ -102,6 +103,15 @@ class RecordsAdministration:
         calls = await self._store.read(lambda state: state.calls_at(FAILED_RUN_DUE, limit))
         marks = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)
         return sum(mark[0] == "expire" and mark[2] > self._journal.now() for mark in marks)
+
+    async def _types_with_due_runs(self) -> set[str]:
+        """Return the types whose open runs the next scheduled calls wake."""
+        calls, _ = await self._store.read(lambda state: state.calls_after((1, 0), PAGE_ITEMS))
+        return {
+            actor_from_text(actor).addressable_type
+            for actor, call in calls
+            if call.method == WORKFLOW and call.target == actor and operation_in(call.arguments) in ("recover", "wake")
+        }
 
     def count_recorded(self) -> tuple[int, int]:
         """Return how many scheduled calls there are, and how many of them are no longer retried."""

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE, place_of, queue_of
-from orbit_lite._actors.queues.listing import list_queues
+from orbit_lite._actors.queues.listing import holder_types, list_queues
 from orbit_lite._actors.queues.messages import QueueOperation
 from orbit_lite._actors.runs.failures import Failure
 from orbit_lite._actors.runs.layout import STEPS
@@ -83,6 +83,7 @@ class Runs(lite.RunsBase):
         allow_remote: bool,
     ) -> None:
         self._system = system
+        self._missing = system._workflows.engine.missing
         self._records = records
         self._kept = kept
         self._allow = allow
@@ -121,7 +122,12 @@ class Runs(lite.RunsBase):
     async def _as_of_now(self, actor: AddressableReference, run: RunRow) -> lite.Run:
         """Return a run as it is shown. Only its node knows whether a step waits for a thread, so that is asked."""
         shown = _run(actor, run)
-        if run.status == "running" and not self._system._workflows.engine.batcher.is_held():
+        missing = "" if run.status in ENDED else self._missing.problem_of_type(actor.addressable_type)
+        if not missing and run.status == "queued" and run.ticket is not None:
+            missing = await self._missing.problem_of_queue(self._records, run.ticket.queue)
+        if missing:
+            shown.problem = f"{missing}; {shown.problem}".removesuffix("; ")
+        elif run.status == "running" and not self._system._workflows.engine.batcher.is_held():
             with suppress(OrbitError, TimeoutError):
                 async with asyncio.timeout(_STATUS_TIMEOUT):
                     view: Any = await self._system.invoke(actor, f"{run.method}${Action.STATUS}", [run.id])
@@ -223,7 +229,11 @@ class Runs(lite.RunsBase):
     async def list_queues(self, list_queues_request: lite.ListQueuesRequest) -> lite.ListQueuesResponse:
         self._check_caller("see queues")
         note = {} if QUEUE_TYPE in self._hosted_types() else {"limits": "no node has a queue, so these figures are old"}
-        return lite.ListQueuesResponse([lite.RunQueue(**one | note) for one in await self.queues()])
+        queues = [lite.RunQueue(**one | note) for one in await self.queues()]
+        holders = await asyncio.gather(*(holder_types(self._records, queue.name) for queue in queues))
+        for queue, types in zip(queues, holders, strict=True):
+            queue.missing_types = self._missing.among(types)
+        return lite.ListQueuesResponse(queues)
 
     async def queues(self) -> Sequence[dict[str, Any]]:
         """Return the fields of each `RunQueue`. Raises OrbitError."""
@@ -265,17 +275,21 @@ class Runs(lite.RunsBase):
     async def count_paused_runs(
         self, count_paused_runs_request: lite.CountPausedRunsRequest
     ) -> lite.CountPausedRunsResponse:
-        """Return how many runs are paused, and how many have failed. Raises OrbitError."""
+        """Return how many runs are paused, how many have failed, and which types are missing. Raises OrbitError."""
+        await self._count()
+        missing = self._missing.among(await self._kept._types_with_due_runs())
+        return lite.CountPausedRunsResponse(self._paused, self._failed, missing)
+
+    async def _count(self) -> None:
         self._paused = await self._kept._count_paused(_MOST_COUNTED)
         self._failed = await self._kept._count_failed(_MOST_COUNTED)
-        return lite.CountPausedRunsResponse(self._paused, self._failed)
 
     def counts(self) -> tuple[int, int]:
         """Return the last counts, and renew them if they may have changed, so that nodes nobody asks do nothing."""
 
         async def count() -> None:
             with suppress(OrbitError):
-                await self.count_paused_runs(lite.CountPausedRunsRequest())
+                await self._count()
                 self._counted_for = situation
 
         calls, parked = self._kept.count_recorded()
@@ -337,7 +351,7 @@ def _step(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> lite.RunSt
     if step.kind is StepKind.STEP and step.status is not StepState.RETRYING:
         shown.attempt_began_ms = _attempt_began(run, step, failures)
     if step.kind is StepKind.CHILD:
-        shown.child_id = child_id(run, step.name, step.count)
+        shown.child_id = child_id(run, step.name, step.count) if step.child is None else step.child.id
     if step.child is not None:
         shown.child_actor = AddressableReferenceConverter.to_proto(step.child.reference)
     return shown

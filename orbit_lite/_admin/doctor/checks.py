@@ -12,10 +12,12 @@ import statistics
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
+from orbit_lite._actors.workflows.missing import advice_on_missing
 from orbit_lite._admin.status.diagnosis import Contact, Examination, Stall, unmatched
 from orbit_lite._admin.status.readiness import NEEDS_RESTART
 from orbit_lite._system.shell import shell_word
 from orbit_lite._text import duration
+from orbit_lite.errors import quote
 from orbit_lite.services import RaftReport
 
 __all__ = ["Finding", "Patient", "Verdict", "examine"]
@@ -76,6 +78,10 @@ class Patient:
     failed: int = 0
     #: The names and depths of the paused queues in which runs wait.
     paused_queues: tuple[tuple[str, int], ...] = ()
+    #: The actor types that have open runs, and that no node hosts.
+    missing_types: frozenset[str] = frozenset()
+    #: The names of queues, each with such a type whose runs hold slots there.
+    blocked_queues: frozenset[tuple[str, str]] = frozenset()
     #: A restore has paused all scheduled calls.
     is_held: bool = False
     #: The scheduled calls that are no longer retried. Each paused run has one.
@@ -442,6 +448,13 @@ def _workflows(cluster: _Cluster) -> _Found:
     for name, depth in dict(queue for patient in cluster.patients for queue in patient.paused_queues).items():
         fix = f"`orbit-lite queues resume {shell_word(name)}` lets its runs begin"
         yield Verdict.ADVICE, f"the queue {name!r} is paused, with {depth:,} waiting", fix
+    blocked = {pair for patient in cluster.patients for pair in patient.blocked_queues}
+    for queue, name in sorted(blocked):
+        evidence = f"no node hosts {quote(name)}, whose runs hold slots of the queue {queue!r}"
+        yield Verdict.BAD, evidence, advice_on_missing(name)
+    missing = {name for patient in cluster.patients for name in patient.missing_types}
+    for name in sorted(missing - {name for _, name in blocked}):
+        yield Verdict.ADVICE, f"no node hosts {quote(name)}, so its open runs wait", advice_on_missing(name)
 
 
 def _calls(cluster: _Cluster) -> _Found:

@@ -90,6 +90,8 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
         paused=stuck.count,
         failed=stuck.failed,
         paused_queues=tuple((quote(one.name), one.depth) for one in queues.queues if one.is_paused and one.depth),
+        missing_types=frozenset(stuck.missing_types),
+        blocked_queues=frozenset((quote(queue.name), name) for queue in queues.queues for name in queue.missing_types),
         parked=int(counts.get("orbit_actor_recorded_calls_parked", 0)),
         failing=int(counts.get("orbit_actor_recorded_calls_failing", 0)),
         missing_voters=int(counts.get("orbit_raft_voters_missing", 0)),

@@ -4590,6 +4590,8 @@ class CountPausedRunsRequest(_orbit.Message):
 class CountPausedRunsResponse(_orbit.Message):
     count: int = _orbit.field(1, 'uint64')
     failed: int = _orbit.field(2, 'uint64')
+    missing_types: list[str] = _orbit.field(3, 'string')
+    """The actor types that no node hosts, although runs of them are due to go on."""
 
 
 @_orbit.message('orbit.lite.ListQueuesRequest')
@@ -4615,6 +4617,9 @@ class RunQueue(_orbit.Message):
     oldest_wait_ms: int = _orbit.field(5, 'uint64')
     limits: str = _orbit.field(6, 'string')
     """Such as "concurrency=10 rate=5/1s"."""
+
+    missing_types: list[str] = _orbit.field(7, 'string')
+    """The actor types that no node hosts, although runs of them hold slots."""
 
 
 @_orbit.message('orbit.lite.ChangeQueueRequest')

@@ -19,6 +19,7 @@ from orbit_lite._actors.runs.states import ENDED, RunState, StepKind, StepState
 from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.queueing import Queueing
+from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._actors.workflows.messages import start_child_arguments, stop_child_arguments
 from orbit_lite.errors import quote
 from orbit_lite.model import Json, RecordedCall
@@ -41,14 +42,14 @@ _MAX_END_SIGNAL: Final = LARGEST_RUN_VALUE + 90_000
 # ---------------------------------------------------------------- from a parent to its children
 
 
-def start_child(host: RunHost, run: RunRow, child: ChildRun, arguments: str, retry: Retry | None) -> None:
+def start_child(host: RunWriter, run: RunRow, child: ChildRun, arguments: str, retry: Retry | None) -> None:
     """Schedule the call that starts or retries a child, in a turn."""
     call = start_child_arguments(child, _as_parent(host, run, child), arguments, retry)
     host.schedule(child.call_name, host.now(), *call, to=child.reference)
 
 
 def stop_call(
-    host: RunHost, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
+    host: RunWriter, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
 ) -> list[Json]:
     """Return the arguments of the call that stops a child. came: see `Stop`."""
     if not host.engine.has_receipts():
@@ -57,14 +58,14 @@ def stop_call(
 
 
 def stop_child(
-    host: RunHost, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
+    host: RunWriter, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
 ) -> None:
     """Schedule that call, in a turn."""
     call = stop_call(host, run, child, action, arguments=arguments, came=came)
     host.schedule(child.call_name, host.now(), *call, to=child.reference)
 
 
-async def stop_children(host: RunHost, run: RunRow, action: Action, first: int = 0) -> str:
+async def stop_children(host: RunWriter, run: RunRow, action: Action, first: int = 0) -> str:
     """Stop the children of a run whose code cannot, in a turn. Return a remark for the run's `problem`."""
     rows = [row for row in await host.rows.steps(run) if row.kind is StepKind.CHILD and not row.is_outcome]
     end = first + _MAX_STOPS_PER_TURN
@@ -79,14 +80,14 @@ async def stop_children(host: RunHost, run: RunRow, action: Action, first: int =
     return f". Release 0.2.0 has not saved where these children run, so they go on: {quote(unknown, 500)}"
 
 
-def _as_parent(host: RunHost, run: RunRow, child: ChildRun) -> Parent:
+def _as_parent(host: RunWriter, run: RunRow, child: ChildRun) -> Parent:
     return Parent(actor_to_text(host.reference), run.id, child.signal)
 
 
 # ---------------------------------------------------------------- from a child to its parents
 
 
-def tell_parents(host: RunHost, run: RunRow, parents: Sequence[Parent]) -> None:
+def tell_parents(host: RunWriter, run: RunRow, parents: Sequence[Parent]) -> None:
     """Send the end of a child, or have its parents see why it does not end, in a turn."""
     for parent in parents:
         name = f"parent of {parent.signal.removeprefix(CHILD)}"
@@ -145,7 +146,7 @@ async def check_children(host: RunHost, queueing: Queueing, children: Sequence[C
             run = await saved_run(host.records, child.reference, child.id, child.key)
         start = None if calls is None else calls.get(child.call_name)
         if start is None:
-            reports.append(await _report(queueing, child, run))
+            reports.append(await _report(host, queueing, child, run))
         else:
             problem = start.problem and f"{child} cannot start yet: {start.problem}"
             is_stale = not start.at or start.at > host.now() + _MAX_START_DELAY
@@ -153,7 +154,7 @@ async def check_children(host: RunHost, queueing: Queueing, children: Sequence[C
     return reports
 
 
-async def _report(queueing: Queueing, child: ChildRun, run: RunRow | None) -> ChildReport:
+async def _report(host: RunHost, queueing: Queueing, child: ChildRun, run: RunRow | None) -> ChildReport:
     """Return the report on a child whose start was delivered."""
     if run is None and child.is_claim:  # the call has ended just now
         return ChildReport()
@@ -162,6 +163,9 @@ async def _report(queueing: Queueing, child: ChildRun, run: RunRow | None) -> Ch
         return ChildReport(f"{child} was deleted, has expired, or was lost in a restore: {advice}", is_gone=True)
     if run.status in ENDED:
         return ChildReport(end=run)
+    missing = host.engine.missing.problem_of_type(child.reference.addressable_type)
+    if missing:
+        return ChildReport(f"{child} is {run.status}: {missing}")
     if run.status is RunState.QUEUED:
         problem = await queueing.problem(run)
         return ChildReport(problem and f"{child} is queued: {problem}")

@@ -18,6 +18,7 @@ from orbit_lite._actors.workflows.activation.suspects import Suspects
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
 from orbit_lite._actors.workflows.deadlocks import RunDeadlockDetector
 from orbit_lite._actors.workflows.launchers import Launchers
+from orbit_lite._actors.workflows.missing import MissingTypes
 from orbit_lite._actors.workflows.telemetry import Telemetry
 
 #: What a call waits for after its turn: the view that answers it, or None if its caller must ask again.
@@ -51,6 +52,7 @@ class Engine:
         self.deadlocks = deadlocks
         self.batcher = batcher
         self.lister = lister
+        self.missing = MissingTypes()
         #: No step begins here any more.
         self.is_draining = False
         #: Nor does a caller wait here for a run.

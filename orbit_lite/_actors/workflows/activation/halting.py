@@ -6,52 +6,70 @@ from orbit_lite._actors.runs.marks import MARK_TIMES, mark_of
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState
 from orbit_lite._actors.scheduled.schedule import first_time
-from orbit_lite._actors.workflows.activation.children import tell_parents
+from orbit_lite._actors.workflows.actions import Action
+from orbit_lite._actors.workflows.activation.children import stop_children, tell_parents
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.queueing import Queueing
 from orbit_lite._actors.workflows.activation.waiters import Waiters
+from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._actors.workflows.declaring import keep_of
 from orbit_lite.errors import InvocationFailed, quote
 from orbit_lite.model._limits import LARGEST_RUN_VALUE
+from orbit_lite.model.records import FAILED_RUN
+
+
+def mark_cancelled(host: RunWriter, run: RunRow, how: str) -> None:
+    """Put into a run's row that it ends without a result. how: completes "run 1 was"."""
+    reason = f"run {quote(run.id)!r} was {how}"
+    run.advance(RunEvent.CANCEL)
+    run.raised = ""
+    run.problem = InvocationFailed.of(run.method, host.actor_type.name, reason).message
+
+
+def write_halt(host: RunWriter, run: RunRow) -> None:
+    """Write that an open run has paused or ended, as its status says. `Halting.announce` must follow."""
+    run.due = 0
+    run.look = 0
+    run.waits = []
+    run.children = []
+    if run.status is not RunState.PAUSED:
+        run.ended = host.now()
+        run.due = first_time(run.ended, keep_of(host.actor_type.methods.get(run.method)), None, "")
+        if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
+            run.arguments = ""
+        host.schedule_expiry(run.id, run.due)
+    if run.status in MARK_TIMES:
+        host.record(mark_of(host.reference, run))
+    if run.has_claims:
+        host.drop_claims_soon(run)
+    host.rows.save(run)
+    tell_parents(host, run, run.parents)
+
+
+async def terminate(host: RunWriter, run: RunRow) -> bool:
+    """End an open or failed run without its code, and return whether it was such a run. Always stop its children."""
+    how = "terminated" + await stop_children(host, run, Action.TERMINATE)
+    if run.status is RunState.FAILED:
+        host.unschedule(FAILED_RUN + run.id)
+        host.rows.add(run)  # it is open for a moment, so that it can end again
+        how += f" after it had failed: {run.problem}"
+    elif run.status in ENDED:
+        return False
+    mark_cancelled(host, run, how)
+    write_halt(host, run)
+    return True
 
 
 class Halting:
-    """Halts the runs of one activation."""
+    """Announces the halts of one activation's runs."""
 
     def __init__(self, host: RunHost, queueing: Queueing, waiters: Waiters) -> None:
         self._host = host
         self._queueing = queueing
         self._waiters = waiters
 
-    def mark_cancelled(self, run: RunRow, how: str) -> None:
-        """Put into a run's row that it ends without a result. how: completes "run 1 was"."""
-        reason = f"run {quote(run.id)!r} was {how}"
-        run.advance(RunEvent.CANCEL)
-        run.raised = ""
-        run.problem = InvocationFailed.of(run.method, self._host.cell.actor_type.name, reason).message
-
-    def write(self, run: RunRow) -> None:
-        """Write that an open run has paused or ended, as its status says, in a turn. `announce` must follow."""
-        host = self._host
-        run.due = 0
-        run.look = 0
-        run.waits = []
-        run.children = []
-        if run.status is not RunState.PAUSED:
-            run.ended = host.now()
-            run.due = first_time(run.ended, keep_of(host.cell.actor_type.methods.get(run.method)), None, "")
-            if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
-                run.arguments = ""
-            host.schedule_expiry(run.id, run.due)
-        if run.status in MARK_TIMES:
-            host.record(mark_of(host.reference, run))
-        if run.has_claims:
-            self._queueing.drop_claims_soon(run)
-        host.rows.save(run)
-        tell_parents(host, run, run.parents)
-
     def announce(self, run: RunRow, *, is_durable: bool) -> None:
-        """Tell the run's callers, telemetry and the run's queue what `write` has written."""
+        """Tell the run's callers, telemetry and the run's queue what `write_halt` has written."""
         if run.status in ENDED:
             self._waiters.tell_end(run, is_durable=is_durable)
             self._host.engine.lister.note_end(self._host.records)

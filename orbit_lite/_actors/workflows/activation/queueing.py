@@ -154,8 +154,9 @@ class Queueing:
             return ""
         if await is_paused(host.records, ticket.queue):
             return f"the queue {ticket.queue!r} is paused: see `orbit-lite queues resume`"
-        if host.now() - ticket.since < _SUSPECT_WAIT:
-            return ""
+        blocked = await host.engine.missing.problem_of_queue(host.records, ticket.queue)
+        if blocked or host.now() - ticket.since < _SUSPECT_WAIT:
+            return blocked
         ancestor = await next_ancestor(host.records, run)
         while ancestor is not None:
             if ancestor.ticket is not None and ancestor.ticket.queue != ticket.queue:
@@ -196,12 +197,8 @@ class Queueing:
             await self.drop_claim(claim_id)
         return len(unused) > _MAX_DROPS_PER_TURN
 
-    def drop_claims_soon(self, run: RunRow) -> None:
-        """Schedule `drop_claims_if_halted`."""
-        self._host.schedule(f"claims of {run.uid}", self._host.now(), "claims", run.id)
-
     async def drop_claims_if_halted(self, run_id: str) -> None:
         """Drop all claims of a run, unless the run has been resumed or retried meanwhile."""
         run = await self._host.rows.run(run_id)
         if run is not None and run.status not in UNDER_WAY and await self.drop_claims(run):
-            self.drop_claims_soon(run)
+            self._host.drop_claims_soon(run)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from orbit_lite._actors.definition import ActorDefinition
 from orbit_lite._actors.runs.marks import run_call_name
+from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.activation import Activation
 from orbit_lite._actors.workflows.activation.engine import Engine
@@ -14,7 +15,7 @@ from orbit_lite.model.records import COMPUTED
 
 
 class RunWriter:
-    """Collects changes in `activation`. Its owner commits them: a turn for a `RunHost`, or else `control.cold`."""
+    """Collects changes in `activation`. Its owner commits them: a turn for a `RunHost`, or else `control`."""
 
     def __init__(
         self, engine: Engine, actor_type: ActorDefinition, activation: Activation, records: Records, rows: RunRows
@@ -58,3 +59,7 @@ class RunWriter:
     def schedule_expiry(self, run_id: str, due: int) -> None:
         """Have an ended run deleted."""
         self.schedule(run_call_name(run_id), due, "expire", run_id)
+
+    def drop_claims_soon(self, run: RunRow) -> None:
+        """Have the claims of a run dropped, if it is still paused or ended by then."""
+        self.schedule(f"claims of {run.uid}", self.now(), "claims", run.id)

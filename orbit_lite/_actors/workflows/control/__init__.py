@@ -3,6 +3,7 @@
 loading         imports all others once a node needs them
 hosting         the workflows of a node: what their calls do before and after their turns
 cold            serves the calls that need no activation
+unhosted        serves the calls about runs whose type no node hosts
 actor_runs      assembles the parts for one active actor
 operations      serves each request of `workflows.messages`, by one of the following
 starting        creates runs

@@ -36,6 +36,7 @@ from orbit_lite._actors.workflows.control.delays import is_delayed
 from orbit_lite._actors.workflows.control.starting import short_digest
 from orbit_lite._actors.workflows.control.strangers import saved_view, wait_for_steps
 from orbit_lite._actors.workflows.control.strays import Strays
+from orbit_lite._actors.workflows.control.unhosted import UnhostedRuns
 from orbit_lite._actors.workflows.execution.execution import Execution, Origin
 from orbit_lite._actors.workflows.handle import Target, failure_of, start_id
 from orbit_lite._actors.workflows.messages import Stop
@@ -43,7 +44,7 @@ from orbit_lite._values.arguments import parse_arguments, parse_result, render_a
 from orbit_lite._values.changes.stamps import UNSTAMPED
 from orbit_lite._values.methods import refusal
 from orbit_lite.errors import DrainingError, OrbitError, OverloadedError, StateUnavailable, Status
-from orbit_lite.model import AddressableReference, Json
+from orbit_lite.model import AddressableReference, Json, Records
 from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import delivery_of
 
@@ -86,6 +87,7 @@ class Workflows:
         self.is_delayed = partial(is_delayed, shared, engine.deadlocks)
         self.wait_for_strangers = wait_for_steps
         self._cells = shared.cells
+        self._unhosted = UnhostedRuns(engine, cast(Records, shared.records))
         #: The loop time of the next answer to a launcher, while those are spaced out.
         self._next_answer = 0.0
         engine.effects.resume = self._resume
@@ -226,6 +228,21 @@ class Workflows:
             answer = engine.late_answers.pop(call, None)
             if answer is not None:
                 answer.cancel()
+
+    async def serve_without_host(self, call: ActorCall) -> RunView | None:
+        """Serve a call for which no host was found. Return None if it needs a host. Raises OrbitError."""
+        message = self._unhosted.message_in(call)
+        if message is None:
+            return None
+        stage = call.stage
+        try:
+            return await _while_running(call, self._unhosted.serve(call, message))
+        except OrbitError:
+            if delivery_of(call.id):  # any other error would park a call that has waited long for its host
+                return None
+            raise
+        finally:
+            call.stage = stage
 
     async def _view_without_claim(self, cell: Cell, call: ActorCall, database: Database) -> RunView | None:
         """Answer a question about a run from its saved row, if a stranger may have the actor; see `strangers`."""

@@ -167,7 +167,7 @@ class Starter:
         if run.status in MARK_TIMES:
             host.record(mark_of(host.reference, run))
         if run.has_claims:
-            self._queueing.drop_claims_soon(run)
+            host.drop_claims_soon(run)
 
     async def _run_of_key(self, key: str) -> RunRow | None:
         """Return the run for which an idempotency key still counts. Raises IdempotencyKeyReused."""

@@ -17,9 +17,9 @@ from orbit_lite._actors.workflows.activation.children import (
     CHECK_CHILDREN,
     RESTART_CHILDREN,
     end_signal,
-    stop_children,
     tell_parents,
 )
+from orbit_lite._actors.workflows.activation.halting import mark_cancelled, terminate, write_halt
 from orbit_lite._actors.workflows.activation.services import Services
 from orbit_lite._actors.workflows.control.dequeuing import Dequeuing
 from orbit_lite._actors.workflows.control.reopening import refusal, reopen
@@ -31,7 +31,6 @@ from orbit_lite._actors.workflows.messages import FromChild, StartChild, Stop, S
 from orbit_lite._actors.workflows.replay.proof import replayed
 from orbit_lite._values.changes.stamps import BLANK
 from orbit_lite.errors import InvocationFailed, OrbitError, Status, quote
-from orbit_lite.model.records import FAILED_RUN
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -97,24 +96,17 @@ class Steering:
         self._executions.wake(run.id, signal=CANCEL)
 
     async def _terminate(self, run: RunRow) -> None:
-        how = "terminated" + await stop_children(self._host, run, Action.TERMINATE)
-        if run.status is RunState.FAILED:
-            self._host.unschedule(FAILED_RUN + run.id)
-            self._host.rows.add(run)  # it is open for a moment, so that it can end again
-            how += f" after it had failed: {run.problem}"
-        elif run.status in ENDED:
-            return
         if run.status is RunState.RUNNING and run.ticket is not None:
             for row in await self._host.rows.steps(run):  # the turn may be rolled back, so the runner goes by the rows
                 self._host.follow_step(run, row, [run.ticket], is_cancelled=False)
-        self._executions.stop_if_terminated(run.id)
-        self._end_without_code(run, how)
+        if await terminate(self._host, run):
+            self._executions.stop_if_terminated(run.id)
+            self._services.halting.announce(run, is_durable=False)
 
     def _end_without_code(self, run: RunRow, how: str) -> None:
-        halting = self._services.halting
-        halting.mark_cancelled(run, how)
-        halting.write(run)
-        halting.announce(run, is_durable=False)
+        mark_cancelled(self._host, run, how)
+        write_halt(self._host, run)
+        self._services.halting.announce(run, is_durable=False)
 
     async def _add_cancelled_child(self, run_id: str, child: StoppedChild) -> RunRow:
         """Save a child as cancelled, because its start may still be on its way."""
@@ -123,8 +115,8 @@ class Steering:
         run = RunRow(run_id, child.method, run_id[-16:], "", created=now, began=now, parent=child.parent)
         run.launcher = await host.engine.launchers.of_new_run(child.parent)
         host.rows.add(run)
-        self._services.halting.mark_cancelled(run, "cancelled before it began")
-        self._services.halting.write(run)
+        mark_cancelled(self._host, run, "cancelled before it began")
+        write_halt(self._host, run)
         return run
 
     # ------------------------------------------------------------ resuming

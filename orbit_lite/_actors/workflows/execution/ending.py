@@ -15,7 +15,7 @@ from orbit_lite._actors.runs.rows import CANCEL, RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState, StepKind
 from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.children import stop_children
-from orbit_lite._actors.workflows.activation.halting import Halting
+from orbit_lite._actors.workflows.activation.halting import Halting, mark_cancelled, write_halt
 from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.execution.ledger import Ledger
 from orbit_lite._actors.workflows.replay.defaults import defaults_of
@@ -102,11 +102,11 @@ class Ending:
             remark = await stop_children(host, run, Action.CANCEL)
         if is_cancelled and self._was_paused:
             how = "cancelled while it was paused, so its `finally` blocks have not run"
-            self._halting.mark_cancelled(run, how + remark)
+            mark_cancelled(self._host, run, how + remark)
         else:
             run.advance(RunEvent.PAUSE)
             run.problem = quote(problem, _MAX_PAUSE_PROBLEM)
-        self._halting.write(run)
+        write_halt(self._host, run)
         self._leave()
 
     async def _has_code_got_cancel(self) -> bool:
@@ -153,7 +153,7 @@ class Ending:
         run = self._run
         error = self._mark_outcome(ledger.replay)
         ledger.write_rows()
-        self._halting.write(run)
+        write_halt(self._host, run)
         if error is not None and self._host.engine.is_upgraded():
             self._host.rows.save_run_failure(run, Failure(traceback_text(error), run.ended))
         self._leave()
@@ -162,7 +162,7 @@ class Ending:
         """Put into the run's row how its code has ended. Return the exception if it has failed."""
         run = self._run
         if replay.misuse is None and replay.main.cancelled():
-            self._halting.mark_cancelled(run, "cancelled")
+            mark_cancelled(self._host, run, "cancelled")
             return None
         error = replay.misuse or replay.main.exception()
         if error is None:
