@@ -378,6 +378,11 @@ def child_id(run: RunRow, name: str, count: int) -> str:
     return f"{name[:64]}-{key_for(full_name(run, StepKind.CHILD, name, count))}"
 
 
+def key_in_child_id(run_id: str) -> str:
+    """Return the `step_key` of the step that has started a run."""
+    return run_id.rpartition("-")[2]
+
+
 @dataclass(slots=True)
 class Signal(Row):
     """A signal in an actor's inbox, or a run's copy of it."""

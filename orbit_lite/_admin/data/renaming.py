@@ -1,37 +1,40 @@
 """Gives the actors of a type another type name, while the cluster runs.
 
-1. States and rows move. No node hosts the old name, so they do not change meanwhile. Scheduled calls stay behind, so
-   that none of them reaches an actor that has not moved yet, and creates it empty.
-2. References move: the scheduled calls of the old actors, those of others to them, and the parents of child runs. One
-   may cause another meanwhile, so this repeats until none is left.
+1. States and rows move; see `merging` for the actor of a schedule. No node hosts the old name, so an actor changes only
+   if a run expires or is terminated, and then moves in a later pass. Scheduled calls stay behind, so that none of them
+   reaches an actor that has not moved yet, and creates it empty.
+2. References move: the scheduled calls of the old actors, those of others to them, the parents of child runs, and the
+   steps that have used a job. One may cause another meanwhile, so this repeats until none is left.
+3. The workflows that have paused because of the old name are resumed.
 
 What is left to do follows from the data, so a rename that has stopped continues when it is asked for again.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Iterator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from itertools import compress
+from typing import Final, NamedTuple
 
 from orbit_lite._actors.runs.layout import RUNS, STEPS
-from orbit_lite._actors.runs.links import ChildRun, Parent
 from orbit_lite._actors.runs.reading import latest_rows
-from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.state import UNFINISHED
+from orbit_lite._actors.workflows.actions import Action
+from orbit_lite._actors.workflows.stops import ask_by_node
 from orbit_lite._admin.data.editor import Edit, Editor, Session
+from orbit_lite._admin.data.merging import ScheduleMerge
+from orbit_lite._admin.data.new_names import NewNames
 from orbit_lite._admin.data.saved import count_into, saved_actors, scan
 from orbit_lite._admin.node import Node
 from orbit_lite._store.keys import NONE
-from orbit_lite._values.arguments import parse_arguments, render_arguments
-from orbit_lite.errors import ClusterError, ParseError, quote
+from orbit_lite.errors import ClusterError, CommitRefused, OrbitError, ParseError, quote
 from orbit_lite.model import AddressableReference, Change, LaterCall, NodeStatus
-from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model._limits import LARGEST_ROWS, LONGEST_NAME, MOST_ROWS, rows_in
 from orbit_lite.model._rows import GetRows, IndexKey, SavedActor, SpaceChange
-from orbit_lite.model.messages import WORKFLOW
 from orbit_proto.orbit import lite
 
 #: What one commit moves, roughly: actors or references, rows, and bytes.
@@ -39,8 +42,6 @@ _BATCH: Final = 250
 _ROWS: Final = MOST_ROWS // 4
 _BYTES: Final = LARGEST_ROWS // 4
 _PASSES: Final = 8
-#: The position of the parent among the arguments of the call that starts a child run.
-_PARENT: Final = 4
 
 
 class _Reference(NamedTuple):
@@ -59,9 +60,8 @@ class _Moving:
     first: Change
     spaces: dict[str, SpaceChange] = field(default_factory=dict)
     copied: int | None = None
-
-
-_Relative = TypeVar("_Relative", Parent, ChildRun)
+    #: What the progress lacks of it, until the next commit.
+    uncounted: lite.RepairProgress = field(default_factory=lite.RepairProgress)
 
 
 class Rename:
@@ -74,9 +74,12 @@ class Rename:
         self._scan = partial(scan, editor)
         #: The indexes in which moved actors must not take the value of one that the new type has already.
         self._unique: set[str] = set()
-
-    def _renamed(self, actor: AddressableReference) -> AddressableReference:
-        return AddressableReference(self._new, actor.key) if actor.addressable_type == self._old else actor
+        #: Whether this pass has skipped an actor that has changed.
+        self._has_left_actors = False
+        self._editor = editor
+        self._names = NewNames(old, new)
+        self._renamed = self._names.actor
+        self._merges: list[ScheduleMerge] = []
 
     async def survey(self) -> AsyncGenerator[lite.RepairProgress]:
         """Count what would move. Raises OrbitError if there is nothing, or something is in the way."""
@@ -90,13 +93,16 @@ class Rename:
         async with aclosing(self._scan()) as batches:
             async for parts in batches:
                 found.looked_at += sum(part.state is not None for part in parts)
+                for part in parts:
+                    self._names.note_steps(part)
                 own = [part for part in parts if part.actor.addressable_type == self._old]
                 count_into(found, [replace(part, later=()) for part in own])
                 references = [one for part in parts for one in self._references(part)]
                 found.calls += sum(one.call is not None for one in references)
                 has_references |= bool(references)
                 targets = [self._renamed(part.actor) for part in own if part.state is not None]
-                taken += [one.actor for one in await saved_actors(self._records, targets) if self._is_taken(one)]
+                occupied = [one.actor for one in await saved_actors(self._records, targets) if self._is_taken(one)]
+                taken += await self._plan_merges(occupied)
                 if any(part.actor.addressable_type == self._new for part in parts):
                     indexes = self._node.actors.registry._catalog.indexes.get(self._new)
                     self._unique = {one.index for one in indexes.fields if one.is_unique} if indexes else set()
@@ -105,6 +111,18 @@ class Rename:
             raise self._in_the_way(taken)
         if not found.actors and not has_references:
             raise ClusterError(f"nothing is saved of the type {quote(self._old)}")
+        if self._names.has_unfinished_children and not self._node.actors._workflows.engine.has_runners():
+            raise ClusterError(
+                f"nothing has changed: workflows have {quote(self._old)} as a child, and release 0.5.0 would not find "
+                "it under the new name. Finish the cluster's upgrade first"
+            )
+
+    async def _plan_merges(self, targets: Sequence[AddressableReference]) -> list[AddressableReference]:
+        """Take new actors that have saved data already. Return those into which the old actors cannot be merged."""
+        merges = [ScheduleMerge(self._editor, AddressableReference(self._old, new.key), new) for new in targets]
+        are_possible = await asyncio.gather(*(merge.is_possible() for merge in merges))
+        self._merges += compress(merges, are_possible)
+        return [target for target, is_possible in zip(targets, are_possible, strict=True) if not is_possible]
 
     def _is_taken(self, target: SavedActor) -> bool:
         return bool(target.version) and target.state != UNFINISHED
@@ -120,23 +138,41 @@ class Rename:
     async def run(self, session: Session) -> AsyncGenerator[lite.RepairProgress]:
         """Move everything, after `survey`. Raises OrbitError."""
         done = lite.RepairProgress()
-        async with aclosing(self._move_actors(session, done)) as steps:
-            async for _ in steps:
-                yield done
+        for merge in self._merges:
+            await merge.run(session)
+            done.actors += 1
+            done.runs += merge.open_runs
+        for _ in range(_PASSES):
+            self._has_left_actors = False
+            async with aclosing(self._move_actors(session, done)) as steps:
+                async for _ in steps:
+                    yield done
+            if not self._has_left_actors:
+                break
+        else:
+            raise ClusterError(f"actors of {quote(self._old)} keep changing, so not all have moved: rename again")
         for _ in range(_PASSES):
             has_found = False
+            paused = []
             async with aclosing(self._scan()) as batches:
                 async for parts in batches:
                     references = [one for part in parts for one in self._references(part)]
                     has_found |= bool(references)
+                    paused += [(part.actor, run_id) for part in parts for run_id in self._names.paused_users(part)]
                     for start in range(0, len(references), _BATCH):
                         done.calls += await self._move_references(session, references[start : start + _BATCH])
                     yield done
             if not has_found:
+                for start in range(0, len(paused), _BATCH):
+                    await asyncio.gather(*(self._resume(*run) for run in paused[start : start + _BATCH]))
                 return
         raise ClusterError(
             f"actors keep scheduling calls to {quote(self._old)}: deploy the new name in their code, too"
         )
+
+    async def _resume(self, actor: AddressableReference, run_id: str) -> None:
+        with suppress(OrbitError):  # it stays paused, which `doctor` reports
+            await ask_by_node(self._node.actors, actor, Action.RESUME, run_id)()
 
     # ------------------------------------------------------------ states and rows
 
@@ -148,7 +184,7 @@ class Rename:
                     if part.state is None and not part.spaces:
                         continue
                     if len(batch) >= _BATCH or rows >= _ROWS or size >= _BYTES:
-                        await self._move(session, batch, is_last_whole=part.state is not None)
+                        await self._move(session, batch, done, is_last_whole=part.state is not None)
                         yield None
                         batch, rows, size = [] if part.state is not None else batch[-1:], 0, 0
                     if part.state is not None:
@@ -159,19 +195,45 @@ class Rename:
                         spaces[name] = replace(earlier, rows={**earlier.rows, **space.rows})
                     more_rows, more_bytes = rows_in([part])
                     rows, size = rows + more_rows, size + more_bytes + len(part.state or b"")
-                    count_into(done, [replace(part, later=())])
-        await self._move(session, batch, is_last_whole=True)
+                    count_into(batch[-1].uncounted, [replace(part, later=())])
+        await self._move(session, batch, done, is_last_whole=True)
         yield None
 
-    async def _move(self, session: Session, batch: Sequence[_Moving], *, is_last_whole: bool) -> None:
-        """Move actors in one commit. is_last_whole: else more rows of the last one follow, so it is only copied."""
-        sources = await saved_actors(self._records, [one.first.actor for one in batch])
+    async def _move(
+        self, session: Session, batch: Sequence[_Moving], done: lite.RepairProgress, *, is_last_whole: bool
+    ) -> None:
+        """Move the actors that have not changed. is_last_whole: else more rows of the last one follow."""
+        partial_actor = None if is_last_whole else batch[-1]
+        refusal = None
+        while True:
+            sources = await saved_actors(self._records, [moving.first.actor for moving in batch])
+            are_same = [source.version == moving.first.version for moving, source in zip(batch, sources, strict=True)]
+            if not all(are_same):
+                self._has_left_actors = True
+            elif refusal is not None:
+                raise refusal
+            batch = list(compress(batch, are_same))
+            try:
+                await self._commit_move(session, batch, list(compress(sources, are_same)), partial_actor)
+                break
+            except CommitRefused as error:
+                refusal = error
+        for moving in batch:
+            done.actors += moving.uncounted.actors
+            done.rows += moving.uncounted.rows
+            done.runs += moving.uncounted.runs
+            moving.uncounted = lite.RepairProgress()
+
+    async def _commit_move(
+        self, session: Session, batch: Sequence[_Moving], sources: Sequence[SavedActor], partial_actor: _Moving | None
+    ) -> None:
+        """Move actors in one commit. partial_actor: it is only copied so far."""
         targets = await saved_actors(self._records, [self._renamed(one.first.actor) for one in batch])
         if taken := [target.actor for target in targets if self._is_taken(target)]:
             raise self._in_the_way(taken)
         gone, made = list[Edit](), list[Edit]()
         for moving, source, target in zip(batch, sources, targets, strict=True):
-            is_whole = is_last_whole or moving is not batch[-1]
+            is_whole = moving is not partial_actor
             if is_whole:
                 gone.append(Edit(source.actor, None, read=moving.first.version))
             keys = [
@@ -189,51 +251,19 @@ class Rename:
             )
             made.append(edit)
         versions = await session.commit([*gone, *made], counts=len(gone))
-        if not is_last_whole:
+        if batch and batch[-1] is partial_actor:
             batch[-1].spaces, batch[-1].copied = {}, versions[-1]
 
     # ------------------------------------------------------------ references
 
     def _references(self, part: Change) -> Iterator[_Reference]:
         for call in part.later:
-            if self._old in (part.actor.addressable_type, call.target.addressable_type):
+            if part.actor.addressable_type == self._old or self._names.call(call) != call:
                 yield _Reference(part.actor, call)
         for space in (RUNS, STEPS):
             for key, data in part.spaces[space].rows.items() if space in part.spaces else ():
-                if self._with_new_relatives(space, data) is not None:
+                if self._names.row(space, key, data) is not None:
                     yield _Reference(self._renamed(part.actor), None, key, space)
-
-    def _with_new_relatives(self, space: str, data: bytes | None) -> bytes | None:
-        """Return the row of a run or step as it must be; None if it is right."""
-        if data is None:
-            return None
-        row = RunRow.read(data) if space == RUNS else StepRow.read(data)
-        if isinstance(row, RunRow):
-            renamed: RunRow | StepRow = replace(
-                row,
-                parent=row.parent and self._renamed_relative(row.parent),
-                followers=[self._renamed_relative(follower) for follower in row.followers],
-                children=[self._renamed_relative(child) for child in row.children],
-            )
-        else:
-            renamed = replace(row, child=row.child and self._renamed_relative(row.child))
-            if row.launches == self._old:
-                renamed.launches = self._new
-        return None if renamed == row else renamed.to_bytes()
-
-    def _renamed_relative(self, relative: _Relative) -> _Relative:
-        if not relative.actor.startswith(f"{self._old}:"):
-            return relative
-        return relative._replace(actor=self._renamed_text(relative.actor))
-
-    def _renamed_text(self, actor: str) -> str:
-        return actor_to_text(self._renamed(actor_from_text(actor)))
-
-    def _renamed_call(self, call: LaterCall) -> LaterCall:
-        if call.method == WORKFLOW and (values := cast("list[Any]", parse_arguments(call.arguments)))[0] == "child":
-            values[_PARENT][0] = self._renamed_text(values[_PARENT][0])
-            call = replace(call, arguments=render_arguments(values))
-        return replace(call, target=self._renamed(call.target))
 
     async def _move_references(self, session: Session, references: Sequence[_Reference]) -> int:
         """Return how many calls it has moved.
@@ -269,12 +299,14 @@ class Rename:
             )
             for one in await saved_actors(self._records, actors)
         }
-        owners = {actor for one in references if one.call for actor in (one.owner, self._renamed(one.owner))}
-        calls = {actor: {one.call.name: one.call for one in await self._records.recorded(actor)} for actor in owners}
-        for owner, seen, run, space in references:
+        owners = list({actor for one in references if one.call for actor in (one.owner, self._renamed(one.owner))})
+        # Concurrent reads share their round trips to a database.
+        recorded = zip(owners, await asyncio.gather(*map(self._records.recorded, owners)), strict=True)
+        calls = {actor: {one.call.name: one.call for one in found} for actor, found in recorded}
+        new_rows = await asyncio.gather(*map(self._new_row, references))
+        for (owner, seen, run, space), row in zip(references, new_rows, strict=True):
             if seen is None:
-                page = await latest_rows(self._records, owner, partial(GetRows, space=space, keys=[run]))
-                if page.rows and (row := self._with_new_relatives(space, page.rows[0][1])) is not None:
+                if row is not None:
                     rows = edits[owner].spaces.get(space, SpaceChange()).rows
                     edits[owner] = replace(
                         edits[owner], spaces={**edits[owner].spaces, space: SpaceChange({**rows, run: row})}
@@ -283,6 +315,14 @@ class Rename:
                 if (heir := self._renamed(owner)) != owner:
                     edits[owner] = replace(edits[owner], cancelled=[*edits[owner].cancelled, call.name])
                 if heir == owner or call.name not in calls[heir]:  # else the moved actor has replaced it
-                    edits[heir] = replace(edits[heir], later=[*edits[heir].later, self._renamed_call(call)])
+                    edits[heir] = replace(edits[heir], later=[*edits[heir].later, self._names.call(call)])
                 moved.append(call)
         return list(edits.values())
+
+    async def _new_row(self, reference: _Reference) -> bytes | None:
+        """Return what the row of a reference must become, if it is a row and has the old name."""
+        if reference.call is not None:
+            return None
+        question = partial(GetRows, space=reference.space, keys=[reference.run])
+        page = await latest_rows(self._records, reference.owner, question)
+        return self._names.row(reference.space, *page.rows[0]) if page.rows else None

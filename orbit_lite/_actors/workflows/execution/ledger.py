@@ -12,7 +12,17 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from orbit_lite._actors.runs.links import CLAIM, ChildRun, Placement
-from orbit_lite._actors.runs.rows import CHILD, KeyUse, RunRow, Signal, StepRow, child_id, full_name, key_for
+from orbit_lite._actors.runs.rows import (
+    CHILD,
+    KeyUse,
+    RunRow,
+    Signal,
+    StepRow,
+    child_id,
+    full_name,
+    key_for,
+    key_in_child_id,
+)
 from orbit_lite._actors.runs.states import STEP_TRANSITIONS, RunState, StepEvent, StepKind
 from orbit_lite._actors.workflows.actions import Action
 from orbit_lite._actors.workflows.activation.children import start_child, stop_child, view_in
@@ -74,7 +84,15 @@ class Ledger:
 
     def key_of(self, request: Request) -> str:
         """Return the `step_key` of a request."""
+        if request.kind is StepKind.CHILD:
+            return key_in_child_id(self._child_id(request))
         return key_for(self.name_of(request))
+
+    def _child_id(self, request: Request) -> str:
+        """Return the id of a request's child. A saved id counts, since the rename of a job renames its steps."""
+        if request.row is not None and request.row.child is not None:
+            return request.row.child.id
+        return child_id(self.run, request.name, request.count)
 
     def attempt_of(self, request: Request) -> tuple[str, str, int, int]:
         """Return what tells the next attempt at a step from all others, and from one with other arguments."""
@@ -98,7 +116,7 @@ class Ledger:
 
     def child_of(self, request: Request) -> ChildRun:
         """Return the run that a request starts."""
-        run_id = child_id(self.run, request.name, request.count)
+        run_id = self._child_id(request)
         target = request.child.target.for_run(run_id)
         placement = target.placement
         call = call_around(request)

@@ -1,0 +1,141 @@
+"""Merges the actor of a renamed job's schedule into the actor that the new name has already.
+
+Nodes create that actor as soon as they have the new code, and may have started runs there. So the old runs move a page
+at a time, each with all its rows. The times of the new schedule stay, since the nodes wait for those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import Final, cast
+
+from orbit_lite._actors.runs.layout import FAILURES, OPEN, RUNS, SCHEDULES, SIGNALS, STEPS, TRACES, open_in
+from orbit_lite._actors.runs.marks import run_call_name
+from orbit_lite._actors.runs.rows import RunRow
+from orbit_lite._actors.runs.spaces import RunRows
+from orbit_lite._actors.runs.states import ENDED
+from orbit_lite._actors.turns.activation import Activation
+from orbit_lite._admin.data.editor import Edit, Editor, Session
+from orbit_lite._store.keys import after
+from orbit_lite._store.rules import RecordsState
+from orbit_lite._values.arguments import render_arguments
+from orbit_lite.errors import ClusterError, InvocationFailed, quote
+from orbit_lite.model import AddressableReference, LaterCall, Life
+from orbit_lite.model._actor_text import actor_to_text
+from orbit_lite.model.messages import WORKFLOW
+from orbit_lite.model.records import FAILED_RUN
+
+#: The spaces whose keys begin with the uid of a run.
+_BY_UID: Final = (STEPS, FAILURES, SIGNALS)
+#: All spaces that a job's actor can have.
+_OF_JOBS: Final = frozenset({RUNS, OPEN, TRACES, SCHEDULES, *_BY_UID})
+#: Runs that one commit moves, at most.
+_BATCH: Final = 250
+
+
+class ScheduleMerge:
+    """The merge of one actor. Its methods raise OrbitError."""
+
+    def __init__(self, editor: Editor, old: AddressableReference, new: AddressableReference) -> None:
+        self._editor = editor
+        self._old = old
+        self._new = new
+        self._is_done = False
+        #: How many open runs the old actor has had.
+        self.open_runs = 0
+
+    async def is_possible(self) -> bool:
+        """Return whether both actors have a schedule and equal states, and the old actor has only runs besides."""
+        old, new = await self._lives()
+        self.open_runs = open_in(old.spaces[RUNS].header) if RUNS in old.spaces else 0
+        have_schedules = SCHEDULES in old.spaces and SCHEDULES in new.spaces
+        return have_schedules and old.state == new.state and _OF_JOBS.issuperset(old.spaces)
+
+    async def run(self, session: Session) -> None:
+        """Move all runs, and delete the old actor. Its scheduled calls stay behind."""
+        actors = [Edit(self._old, None), Edit(self._new, None)]
+        batch = _BATCH
+        uncounted = 1
+        while not self._is_done:
+            try:
+                await session.commit(actors, counts=uncounted, revise=partial(self._edits, batch))
+                uncounted = 0
+            except InvocationFailed:  # their rows are too large for one commit
+                if batch == 1:
+                    raise
+                batch //= 2
+
+    async def _lives(self) -> list[Life]:
+        def life_of(state: RecordsState, actor: str) -> Life:
+            record = state.record(actor)
+            return Life(0) if record is None else cast(Life, state.life(actor, record[0]))
+
+        names = actor_to_text(self._old), actor_to_text(self._new)
+        return await self._editor.store.read(lambda state: [life_of(state, name) for name in names])
+
+    async def _edits(self, batch: int) -> list[Edit]:
+        old_life, new_life = await self._lives()
+        old = _Side(self._editor, self._old, old_life)
+        new = _Side(self._editor, self._new, new_life)
+        run_ids = [key.decode() async for key, _ in old.rows.reader(RUNS).scan(b"", None, limit=batch)]
+        await asyncio.gather(*(_move_run(old, new, run_id) for run_id in run_ids))
+        self._is_done = len(run_ids) < batch
+        return [old.edit(None if self._is_done else old_life.state), new.edit(new_life.state or old_life.state)]
+
+
+class _Side:
+    """Collects the changes of one of the two actors."""
+
+    def __init__(self, editor: Editor, actor: AddressableReference, life: Life) -> None:
+        self.actor = actor
+        self.activation = Activation(actor, life, life.state or b"", now=0.0)
+        self.rows = RunRows(self.activation, editor.journal)
+        self._index_keys = life.index_keys
+
+    def edit(self, state: bytes | None) -> Edit:
+        self.activation.keep(state)
+        change = self.activation.change()
+        return Edit(self.actor, state, change.spaces, change.later, change.cancelled, index_keys=self._index_keys)
+
+
+async def _move_run(old: _Side, new: _Side, run_id: str) -> None:
+    run = cast(RunRow, await old.rows.run(run_id))
+    if await new.rows.run(run_id) is not None:
+        _set_aside(old, new, run)
+    uid = bytes.fromhex(run.uid)
+    for space in _BY_UID:
+        rows = {key: data async for key, data in old.rows.reader(space).scan(uid, after(uid))}
+        if rows:
+            new.rows.write(space, rows)
+    if run.trace:
+        new.rows.save_trace(run)
+    if run.status in ENDED or run.is_claim:
+        new.rows.write(RUNS, {run.id.encode(): run.to_bytes()}, new.activation.buffer.header(RUNS) or b"0")
+    else:
+        new.rows.add(run)
+        await _skip_times_while_open(new, run)
+    old.rows.write(RUNS, {run_id.encode(): None})  # its other rows go with the actor
+
+
+def _set_aside(old: _Side, new: _Side, run: RunRow) -> None:
+    """Give an old run another id. During a rolling deploy, both names may start a run for the same time."""
+    if run.status not in ENDED:
+        raise ClusterError(
+            f"both names have started the run {quote(run.id)!r}: terminate that of {quote(str(old.actor))} with "
+            "`orbit-lite workflows terminate`, and rename again"
+        )
+    old.activation.record(run_call_name(run.id))
+    old.activation.record(FAILED_RUN + run.id)
+    run.id = f"{run.id}~{run.uid}"
+    expiry = LaterCall(run_call_name(run.id), new.actor, WORKFLOW, render_arguments(["expire", run.id]), run.due)
+    new.activation.record(expiry)
+
+
+async def _skip_times_while_open(new: _Side, run: RunRow) -> None:
+    """Make an open run the last run of its schedule, unless that has an open run of its own."""
+    schedule = await new.rows.schedule(run.method)
+    if schedule:
+        version, due, last_id = schedule
+        if not last_id or not await new.rows.is_open(last_id):
+            new.rows.save_schedule(run.method, [version, due, run.id])

@@ -1,0 +1,124 @@
+"""Puts the new name of a renamed type into the rows and scheduled calls that have the old name. It does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, Final, TypeVar, cast
+
+from orbit_lite._actors.runs.layout import RUNS, STEPS
+from orbit_lite._actors.runs.links import ChildRun, Parent
+from orbit_lite._actors.runs.problems import Problem, problem_of_paused
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.states import RunState, StepKind, StepState
+from orbit_lite._actors.workflows.actions import operation_in
+from orbit_lite._actors.workflows.messages import parse_receipt, receipt_text
+from orbit_lite._values.arguments import parse_arguments, render_arguments
+from orbit_lite.model import AddressableReference, Change, LaterCall
+from orbit_lite.model._actor_text import actor_from_text, actor_to_text
+from orbit_lite.model._limits import LONGEST_NAME, MOST_STEPS
+from orbit_lite.model.messages import WORKFLOW
+
+#: The position of the parent among the arguments of the call that starts a child run.
+_PARENT: Final = 4
+#: Bytes of the run's uid, with which the key of a step begins.
+_UID: Final = 8
+
+_Relative = TypeVar("_Relative", Parent, ChildRun)
+
+
+class NewNames:
+    """The names of one rename. Give all saved data to `note_steps` before any is changed."""
+
+    def __init__(self, old: str, new: str) -> None:
+        self._old = old
+        self._new = new
+        #: The run's uid, the kind and the count of each step that has the new name of a job already.
+        self._taken: set[tuple[bytes, StepKind, int]] = set()
+        #: The uids of the runs with a step that has used the job, under either name.
+        self._users: set[bytes] = set()
+        #: Whether a workflow has the job as a child that has not completed.
+        self.has_unfinished_children = False
+
+    def note_steps(self, part: Change) -> None:
+        """Note how the workflows of an actor have used the two names."""
+        for key, data in part.spaces[STEPS].rows.items() if STEPS in part.spaces else ():
+            step = StepRow.read(cast(bytes, data))
+            if _is_step_of(step, self._new):
+                self._taken.add((key[:_UID], step.kind, step.count))
+                self._users.add(key[:_UID])
+            elif _is_step_of(step, self._old):
+                self._users.add(key[:_UID])
+                self.has_unfinished_children |= step.child is not None and step.status is not StepState.COMPLETED
+
+    def paused_users(self, part: Change) -> Iterator[str]:
+        """Yield the ids of the paused runs that have used the job, if `resume` would only try their code again."""
+        for data in part.spaces[RUNS].rows.values() if self._users and RUNS in part.spaces else ():
+            run = RunRow.read(cast(bytes, data))
+            if run.status is RunState.PAUSED and run.unfit and bytes.fromhex(run.uid) in self._users:
+                needs_operator = run.disputed or run.blocked_by or problem_of_paused(run) is Problem.UNKNOWN_UPGRADE
+                if not needs_operator:
+                    yield run.id
+
+    def actor(self, actor: AddressableReference) -> AddressableReference:
+        """Return an actor as it is called after the rename."""
+        return AddressableReference(self._new, actor.key) if actor.addressable_type == self._old else actor
+
+    def row(self, space: str, key: bytes, data: bytes | None) -> bytes | None:
+        """Return the row of a run or step as it must be; None if it is right."""
+        if data is None:
+            return None
+        row = RunRow.read(data) if space == RUNS else StepRow.read(data)
+        renamed = self._run(row) if isinstance(row, RunRow) else self._step(row, key[:_UID])
+        return None if renamed == row else renamed.to_bytes()
+
+    def call(self, call: LaterCall) -> LaterCall:
+        """Return a scheduled call as it must be."""
+        operation = operation_in(call.arguments) if call.method == WORKFLOW else ""
+        arguments = call.arguments
+        if operation == "child":
+            values = cast("list[Any]", parse_arguments(arguments))
+            parent = Parent(*values[_PARENT])
+            if self._relative(parent) != parent:
+                values[_PARENT] = [*self._relative(parent)]
+                arguments = render_arguments(values)
+        elif operation == "receipt":
+            step = parse_receipt(arguments)
+            *_, uid, _number = call.name.split()  # see `receipt_name`
+            renamed = self._step(step, bytes.fromhex(uid))
+            if renamed != step:
+                arguments = receipt_text(str(parse_arguments(arguments)[1]), renamed)
+        return replace(call, target=self.actor(call.target), arguments=arguments)
+
+    def _run(self, run: RunRow) -> RunRow:
+        return replace(
+            run,
+            parent=run.parent and self._relative(run.parent),
+            followers=[self._relative(follower) for follower in run.followers],
+            children=[self._relative(child) for child in run.children],
+        )
+
+    def _step(self, step: StepRow, uid: bytes) -> StepRow:
+        renamed = replace(step, child=step.child and self._relative(step.child))
+        if step.launches == self._old:
+            renamed.launches = self._new
+        if _is_step_of(step, self._old):
+            renamed.name = _step_name(step.kind, self._new)
+            while (uid, step.kind, renamed.count) in self._taken:  # the run has used both jobs
+                renamed.count += MOST_STEPS
+        return renamed
+
+    def _relative(self, relative: _Relative) -> _Relative:
+        if not relative.actor.startswith(f"{self._old}:"):
+            return relative
+        return relative._replace(actor=actor_to_text(self.actor(actor_from_text(relative.actor))))
+
+
+def _step_name(kind: StepKind, job: str) -> str:
+    """Return the name that `child_job` or `launch_job` gives its step."""
+    return job if kind is StepKind.CHILD else f"launch {job}"[:LONGEST_NAME]
+
+
+def _is_step_of(step: StepRow, job: str) -> bool:
+    """Return whether a step has launched or run a job. Such a step names no actor, and a job's name has a dot."""
+    return step.is_work and "." in job and not step.target and step.name == _step_name(step.kind, job)
