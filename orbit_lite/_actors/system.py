@@ -438,6 +438,8 @@ class ActorSystem(Dispatcher):
         self._shared.threads.dismiss_steps()
         await self._workflows.engine.batcher.close()
         deadline = self._loop.time() + timeout
+        if timeout > 0:
+            self._population.drain_deadline = deadline
         await self._in_flight.quiet(min(timeout, STREAM_GRACE))
         if timeout > STREAM_GRACE:
             self._cut_streams()

@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 
 from orbit_lite import AddressableNotFound, InvocationFailed, Jobs, OrbitClient, OrbitNode, actor, workflow
+from orbit_lite.actors import ActorConfig
 from orbit_lite.services.actors import _restarts
 from tests import needs
 
@@ -170,6 +171,22 @@ async def test_a_drain_ends_background_work():
         walk = node.actors._shared.spawn(asyncio.sleep(60), "a long walk")
         await node.drain(0.1)
         assert walk.cancelled()
+
+
+@pytest.mark.slow
+async def test_a_drain_does_not_outwait_a_silent_database(postgres, database_url):
+    shop = Shop(lambda _: asyncio.sleep(0))
+    patient = ActorConfig(deactivation_timeout=100)
+    async with OrbitNode(port=0, state=database_url, actors=[shop.jobs], actor_system=patient) as node:
+        await shop.newsletter.launch()
+        await shop.has_begun.wait()
+        postgres.pause()
+        try:
+            shop.may_go_on.set()
+            report = await node.drain(0.5)
+        finally:
+            postgres.resume()
+    assert sum(step.seconds for step in report.steps) < 20
 
 
 STUBBORN = """

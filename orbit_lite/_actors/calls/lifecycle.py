@@ -354,9 +354,9 @@ class Lifecycle:
         return self._wind_up(has_no_work=has_no_work) if self._mailbox.retire() else None
 
     @property
-    def deactivation(self) -> asyncio.Task[None] | None:
-        """The task that deactivates the actor now, within `deactivation_timeout`."""
-        return self._deactivation
+    def is_deactivating(self) -> bool:
+        """Whether the actor runs `on_deactivate`, or waits for its last commit."""
+        return self._deactivation is not None
 
     def begin_anew(self) -> None:
         """End the activation after its last call. Waiting calls begin the next one."""

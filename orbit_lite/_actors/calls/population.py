@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable
 from itertools import islice
@@ -47,6 +48,8 @@ class Population:
         #: The number of cells by type.
         self.by_type = Counter[str]()
         self.keeps_homes = False
+        #: The loop time at which the node's drain runs out; inf without a drain.
+        self.drain_deadline = math.inf
         #: Set while the sweep for idle actors may find something to do.
         self.is_busy = asyncio.Event()
         #: The cells that `ActorSystem.move` ends. Each future is done once the home is released.
@@ -148,15 +151,19 @@ class Population:
         await asyncio.gather(*(cell.lifecycle.leave() for cell in found if self.cells.get(cell.reference) is cell))
         return len(found)
 
-    async def retire(self, cells: Iterable[Cell]) -> int:
+    async def retire(self, cells: Iterable[Cell], *, is_stop: bool = False) -> int:
         """Deactivate idle cells, a bounded number at a time, and wait for their hooks. Return how many."""
         retired = 0
         remaining = iter(cells)
         while batch := list(islice(remaining, HOOKS_AT_ONCE)):
             retired += sum(cell.mailbox.is_idle for cell in batch)
-            hooks = [task for cell in batch if (task := cell.lifecycle.retire()) is not None]
-            if hooks:
-                await asyncio.wait(hooks)
+            tasks = {cell: task for cell in batch if (task := cell.lifecycle.retire()) is not None}
+            # An actor without a hook only waits for its last commit. At a stop, `_end_tasks` waits for all together.
+            awaited = [task for cell, task in tasks.items() if cell.actor_type.deactivates or not is_stop]
+            if awaited:
+                await asyncio.wait(awaited)
+            elif tasks:
+                await asyncio.sleep(0)
         return retired
 
     async def retire_all(self) -> int:
@@ -165,7 +172,7 @@ class Population:
         for _ in range(_LAST_ROUNDS):
             for cell in list(self.cells.values()):
                 cell.lifecycle.give_up_activation()
-            deactivated += await self.retire(list(self.cells.values()))
+            deactivated += await self.retire(list(self.cells.values()), is_stop=True)
             if self._tasks.running:
                 await self._end_tasks()
             elif not any(cell.mailbox.is_idle for cell in self.cells.values()):
@@ -174,10 +181,14 @@ class Population:
         return deactivated
 
     async def _end_tasks(self) -> None:
-        """Wait for the deactivations that have begun. Give all other tasks a moment, and then cancel them."""
-        _, late = await asyncio.wait(list(self._tasks.running), timeout=_BACKGROUND_GRACE)
-        deactivations = [*filter(None, (cell.lifecycle.deactivation for cell in self.cells.values()))]
-        if deactivations:  # their hooks may need the other tasks
-            await asyncio.wait(deactivations)
-        elif late:
-            await self._tasks.cancel()
+        """Wait for the tasks that run now. Cancel those that take long, once the deactivations have had their time."""
+        tasks = list(self._tasks.running)
+        while True:
+            _, late = await asyncio.wait(tasks, timeout=_BACKGROUND_GRACE)
+            if not late:
+                return
+            has_time = asyncio.get_running_loop().time() < self.drain_deadline
+            leaving = [cell for cell in self.cells.values() if cell.lifecycle.is_deactivating]
+            if not any(has_time or cell.actor_type.deactivates for cell in leaving):
+                await self._tasks.cancel()
+                return
