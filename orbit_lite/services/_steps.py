@@ -85,7 +85,8 @@ class RunnerPeers:
 
     def own_address(self) -> str:
         """See `OtherRunners`."""
-        return f"{self._founding()} {self._url_of(self._shard)} {self._shard}"
+        url = self._url_of(self._shard)
+        return url and f"{self._founding()} {url} {self._shard}"
 
     def _founding(self) -> str:
         return "".join(self._marks.own())[:_FOUNDING_SIZE] if self._has_founding else ""
@@ -98,7 +99,7 @@ class RunnerPeers:
         founding, url, name = address.split(" ", 2)
         shard = NodeId.parse(name)
         has_restarted = shard == self._shard or self._url_of(shard) not in ("", url)
-        if has_restarted or founding != self._founding():
+        if has_restarted or founding not in ("", self._founding()):
             return Report()
         request = lite.StepQuestion(
             question.life,

@@ -69,7 +69,7 @@ class RunHost(RunWriter):
         self.loop = cell.loop
         self.turns = turns
         #: What the rows of outside steps call this process; empty if nodes have no leases. See `runners`.
-        self.runner = engine.runners.own if cell.epoch else ""
+        self.runner = engine.runners.own() if cell.epoch else ""
         self.written_effects = WrittenEffects(turns)
         self.contention = Contention(cell.reference, engine.contended)
         #: They end with the activation.
@@ -243,10 +243,18 @@ class RunHost(RunWriter):
 
     def keep_written_effects(self) -> None:
         """Keep the outcomes that may not become durable, because the activation ends."""
-        effects = self.written_effects.close()
         commits = self.turns.commits
+        if commits.is_alive and commits.last is not None and self.cell.is_exclusive():
+            when_done(commits.last, self._keep_effects_if_lost)
+            return
+        effects = self.written_effects.close()
         if effects and (commits.last is not None or not commits.is_alive):
             self.engine.effects.keep(self.cell, effects, has_store_failed=not commits.is_alive)
+
+    def _keep_effects_if_lost(self, commit: asyncio.Future[None]) -> None:
+        effects = self.written_effects.close()
+        if effects and not commit.cancelled() and commit.exception() is not None:
+            self.engine.effects.keep(self.cell, effects, has_store_failed=False)
 
     def close(self) -> None:
         """Give no more turns."""

@@ -12,7 +12,6 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from contextvars import Context
-from functools import cached_property
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 from orbit_lite.background import Tasks, create_task
@@ -21,8 +20,9 @@ from orbit_lite.model import AddressableReference
 
 _Result = TypeVar("_Result")
 
-#: The ticks in `Runners.patience`.
+#: The ticks in `Runners.patience` at least, and the seconds of a tick at most.
 _TICKS: Final = 30
+_MAX_TICK: Final = 1.0
 #: Ticks for which a runner holds a question while the function runs.
 _HOLD_TICKS: Final = 4
 
@@ -71,7 +71,7 @@ class OtherRunners(Protocol):
     """The way to the other processes of the cluster."""
 
     def own_address(self) -> str:
-        """Return the text by which the others find this process."""
+        """Return the text by which the others find this process; empty if it is not known yet."""
 
     async def ask_runner(self, address: str, question: Question) -> Report:
         """Return a runner's answer; an empty Report if it is known to be gone. Raises OrbitError for silence."""
@@ -92,16 +92,19 @@ class Runners:
         #: By the uid of a run or the id of a ticket, the tasks that wait for its functions in other processes.
         self.late: dict[str, list[asyncio.Task[None]]] = {}
         self._tasks = Tasks()
+        self._own = ""
 
-    @cached_property
     def own(self) -> str:
-        """This process, as a step's row names it; empty if nobody could ask it."""
-        return "" if self.others is None else f"{self.life} {self.others.own_address()}"
+        """Return this process, as a step's row names it; empty if nobody could ask it."""
+        if not self._own and self.others is not None:
+            address = self.others.own_address()
+            self._own = address and f"{self.life} {address}"
+        return self._own
 
     @property
     def tick(self) -> float:
         """The seconds in which silence is counted."""
-        return self.patience / _TICKS
+        return min(self.patience / _TICKS, _MAX_TICK)
 
     @property
     def hold(self) -> float:

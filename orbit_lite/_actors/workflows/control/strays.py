@@ -95,6 +95,25 @@ class Strays:
         jobs = self._shared.threads.of_steps(lambda step: step.full_name == name)
         return [job.released for job in jobs if job.is_abandoned]
 
+    # ------------------------------------------------------------ for a drain
+
+    @property
+    def are_awaited(self) -> bool:
+        """Whether a function still runs, or has an outcome that the cluster can save."""
+        has_lease = self._shared.ownership.permit() is not None
+        return any(has_lease or effect.task is not None for _, effect in self._all())
+
+    def cut_off(self) -> int:
+        """Cancel all strays. Return the number of their runs."""
+        runs = self._kept.stray_runs()
+        for actor, run_id in runs:
+            self._kept.drop(actor, run_id)
+        return len(runs)
+
+    def _all(self) -> list[tuple[AddressableReference, Effect]]:
+        runs = self._kept.stray_runs()
+        return [(actor, effect) for actor, run_id in runs for effect in self._kept.of_run(actor, run_id).values()]
+
     # ------------------------------------------------------------ their rows
 
     async def _watch_rows(self) -> None:
@@ -119,7 +138,7 @@ class Strays:
         wanted = set()
         if run is not None and run.status is RunState.RUNNING and self._engine.has_runners():
             async for row in saved_steps(records, actor, run):
-                if row.runner == self._runners.own:
+                if row.runner == self._runners.own():
                     wanted.add(full_name(run, row.kind, row.name, row.count))
         for effect in effects:
             if effect.key[0] not in wanted:
@@ -146,10 +165,9 @@ class Strays:
         """Cancel the coroutines and workers. Nothing stops a thread, so its outcome may as well be kept."""
         jobs = self._shared.threads.of_steps(lambda _: True)
         on_threads = {job.step.full_name for job in jobs if job.step is not None and job.lane is Lane.STEP}
-        ended: list[tuple[AddressableReference, Effect]] = [
+        ended = [
             (actor, effect)
-            for actor, run_id in self._kept.stray_runs()
-            for effect in self._kept.of_run(actor, run_id).values()
+            for actor, effect in self._all()
             if effect.task is not None and effect.key[0] not in on_threads
         ]
         for actor, effect in ended:

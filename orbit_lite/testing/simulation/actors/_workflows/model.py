@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import json
+import math
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import cast
 
 from orbit_lite._actors.runs.layout import RUNS, STEPS
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.states import ENDED
 from orbit_lite._values.arguments import split_stamps
 from orbit_lite.model import Change
+from orbit_lite.testing.simulation._kernel.process import Process
 from orbit_lite.testing.simulation._kernel.world import World
 
 #: The name of each rule, and what it says.
@@ -19,6 +25,7 @@ WORKFLOW_RULES = {
     "steps": "a step has one outcome, and never begins again once that is saved",
     "order": "a step begins only when the result that it gets is saved",
     "keys": "an outside step runs at least once, always under one key, which no other step has",
+    "runners": "an outside step that has not failed begins again only if its process has died, or was silent for long",
     "exactly once": "the changes of actors by a method, call or transaction are saved once, together with its step",
     "signals": "a run takes its signals once and in order, and no wait times out while one is there",
     "races": "a race has one winner",
@@ -30,16 +37,29 @@ SIGNAL = "go"
 _CHANGES = {"method": 1, "call": 1, "transaction": 3}
 
 
+@dataclass(slots=True)
+class _Function:
+    """One call of an outside step's function."""
+
+    process: Process
+    began: float
+    is_running: bool = True
+    has_failed: bool = False
+
+
 class Model:
     """runs: their saved rows, by id. cancelled: the ids of those that a caller has begun to cancel.
 
     signalled: by run, the Unix milliseconds when each of its signals was confirmed.
+    patience: the seconds for which a process must be silent before its steps begin again; inf: none can be.
     """
 
     def __init__(self, world: World) -> None:
         self.runs: dict[str, RunRow] = {}
         self.cancelled: set[str] = set()
         self.signalled: defaultdict[str, list[float]] = defaultdict(list)
+        self.patience = math.inf
+        self._functions: dict[str, _Function] = {}
         self.new_number = itertools.count(1).__next__
         self._world = world
         self._ids: dict[bytes, str] = {}  # by uid
@@ -76,6 +96,33 @@ class Model:
         world.coverage["effect repeated"] += name in self._effects
         self._effects[name] += 1
         return self._effects[name]
+
+    @contextmanager
+    def function(self, name: str, *, is_in_race: bool) -> Iterator[None]:
+        """Note that the function of an outside step runs in this block."""
+        world = self._world
+        earlier = self._functions.get(name)
+        if earlier is not None and earlier.process.is_alive and not earlier.has_failed:
+            # A fault may undo a cancellation that has ended the function.
+            may_be_cancelled = is_in_race or name.partition(".")[0] in self.cancelled
+            may_be_silent = world.now - earlier.began >= self.patience
+            if not may_be_silent and (earlier.is_running or not may_be_cancelled):
+                world.fail("runners", f"{name} begins again, although {earlier.process.name} has begun it and lives")
+        function = _Function(cast(Process, asyncio.get_running_loop()), world.now)
+        self._functions[name] = function
+        try:
+            yield
+        except Exception:
+            function.has_failed = True
+            raise
+        finally:
+            function.is_running = False
+
+    def end_attempt(self, name: str) -> None:
+        """Note that the running process has got the result of a step."""
+        function = self._functions.get(name)
+        if function is not None and function.process is not asyncio.get_running_loop():
+            self._world.coverage["outcome taken over"] += 1
 
     # ------------------------------------------------------------ what the log saves
 

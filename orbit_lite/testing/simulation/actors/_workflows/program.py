@@ -21,6 +21,11 @@ _LEAVES = {"outside": 5, "method": 3, "call": 2, "transaction": 2, "refused": 1,
 _BRANCHES = {"gather": 2, "race": 3, "child": 2}
 #: Seconds of steps, sleeps and time limits. A run leaves memory for the longest.
 _TIMES = (0.0, 0.005, 0.05, 0.4, 1.5)
+#: Seconds of an outside step that outlasts a lease and a recovery, and the share of such steps.
+_LONG_STEP = 8.0
+_LONG_SHARE = 0.25
+#: Stands in the names of all steps within a race.
+_RACE = "~"
 
 
 def draw_rounds(random: Random, name: str) -> list[Any]:
@@ -35,11 +40,13 @@ def _draw(random: Random, name: str, depth: int, *, has_signals: bool) -> list[A
     for number, kind in enumerate(
         random.choices(list(weights), list(weights.values()), k=random.randint(1, 1 + 2 * depth))
     ):
-        inner = f"{name}.{number}"
+        inner = f"{name}.{number}{_RACE if kind == 'race' else ''}"
         if kind == "child":
             details = [random.choice(KEYS), _draw(random, inner, depth - 1, has_signals=False)]
         elif kind in _BRANCHES:
             details = [_draw(random, inner + side, depth - 1, has_signals=has_signals) for side in "lr"]
+        elif kind == "outside" and random.random() < _LONG_SHARE:
+            details = ["", _LONG_STEP, 0]
         else:
             details = [random.choice(KEYS), random.choice(_TIMES), random.choice((0, 0, 1, 2))]
         plan.append([kind, inner, *details])
@@ -69,9 +76,10 @@ class Marks:
 
 async def _outside(model: Model, name: str, before: int, seconds: float, failures: int) -> int:
     attempts = model.effect(name, step_key(), before)
-    await asyncio.sleep(seconds)
-    if attempts <= failures:
-        raise Refusal(name)
+    with model.function(name, is_in_race=_RACE in name):
+        await asyncio.sleep(seconds)
+        if attempts <= failures:
+            raise Refusal(name)
     return model.new_number()
 
 

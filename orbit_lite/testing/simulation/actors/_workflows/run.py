@@ -21,16 +21,17 @@ from orbit_lite.testing.simulation.actors._programs.client import Clients, virtu
 from orbit_lite.testing.simulation.actors._stored import Commits
 from orbit_lite.testing.simulation.actors._workflows.model import Model
 from orbit_lite.testing.simulation.actors._workflows.program import KEYS, Refusal, Worker, draw_rounds, waits_in
-from orbit_lite.testing.simulation.actors.member import Member
+from orbit_lite.testing.simulation.actors.member import LEASE, Member
 from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 _Result = TypeVar("_Result")
 
-_FAULTS = {**FAULTS, "ambush at a step": 6}
+_FAULTS = {**FAULTS, "ambush at a step": 6, "outage in a step": 6}
 #: What workflows should bring about. A batch in which one never occurred has not tested it.
 WORKFLOW_EFFECTS = (
     "ambush at a step",
     "effect repeated",
+    "outcome taken over",
     "race won",
     "receipt saved",
     "signal taken",
@@ -43,6 +44,13 @@ WORKFLOW_EFFECTS = (
 _RUNS, _CANCELLED = 8, 0.3
 #: Seconds before a caller tries again.
 _PAUSE = 0.2
+#: A `Runners.patience` that no fault outlasts, and the share of seeds that have it.
+_LONG_PATIENCE = 30.0
+_PATIENT = 0.7
+#: Seconds for which an "outage in a step" cuts off a node: its runs are recovered elsewhere meanwhile.
+_OUTAGE = 12.0
+#: The share of seeds in which no process dies. In the others, few processes outlive an outage.
+_WITHOUT_KILLS = 0.35
 
 
 def run_workflows(
@@ -63,22 +71,32 @@ class _WorkflowSimulation(ClusterSimulation):
     """Launches are actions like the faults, so shrinking leaves out those that do not matter."""
 
     _expected = (Refusal,)
+    _end = TROUBLE + _OUTAGE / 2
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
         super().__init__(seed, nodes, plan, traced=traced)
         self._model = Model(self.world)
+        if self.world.stream("patience").random() >= _PATIENT:
+            self._model.patience = 2 * LEASE
         self.registry.register(Worker, model=self._model)
         self._commits = Commits()
         self._callers = self._clients = Clients(self.network)
         self._tasks: list[asyncio.Task[None]] = []
         self._ambush: Callable[[], None] | None = None  # strikes when the next step has ended
+        self._has_outage = False  # strikes when the next outside step begins
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
         return super()._new_member(node_id, around_steps=self._around_step, **options)
 
     @contextmanager
     def _around_step(self, member: Member, actor: AddressableReference, name: str) -> Iterator[None]:
+        member.actors._workflows.engine.runners.patience = min(self._model.patience, _LONG_PATIENCE)
+        if self._has_outage and name.endswith(" outside") and not self.is_healing:
+            self._has_outage = False
+            self._note(f"is cut off in {name}", member.node_id)
+            self.world.after(0.0, self._strike, "isolation", member, _OUTAGE, 0.0)
         yield
+        self._model.end_attempt(name)
         if self._ambush is not None and not self.is_healing:
             (strike, self._ambush) = self._ambush, None
             self._note(f"is killed after {name}", member.node_id)
@@ -87,12 +105,17 @@ class _WorkflowSimulation(ClusterSimulation):
     def _draw_actions(self) -> list[Action]:
         random = self.world.stream("workflows")
         runs = [Action(random.uniform(1.0, TROUBLE - 3.0), "launch", (random.random(), 0.0, 0.0)) for _ in range(_RUNS)]
-        faults = draw_weighted(self.world.stream("faults"), _FAULTS, (0.5, 1.0, 2.0, 4.0), 1.0, TROUBLE)
+        weights = _FAULTS
+        if random.random() < _WITHOUT_KILLS:
+            weights = {kind: weight for kind, weight in _FAULTS.items() if not kind.startswith(("kill", "ambush"))}
+        faults = draw_weighted(self.world.stream("faults"), weights, (0.5, 1.0, 2.0, 4.0), 1.0, TROUBLE)
         return in_order([*runs, *faults])
 
     def _strike(self, kind: str, member: Member, seconds: float, how: float) -> None:
         if kind == "ambush at a step":
             self._ambush = lambda: self.kill(self._running(), seconds)
+        elif kind == "outage in a step":
+            self._has_outage = True
         else:
             super()._strike(kind, member, seconds, how)
 
