@@ -5,7 +5,6 @@ import os
 import signal
 import sys
 from contextlib import AsyncExitStack
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
@@ -14,16 +13,11 @@ from orbit_lite import ActorContext, OrbitClient, OrbitNode, actor, workflow
 from orbit_lite._actors.workflows.activation.runners import Question, Report
 from orbit_lite._demo.cluster import Cluster, NodeProcess
 from orbit_lite.errors import OrbitError
-from tests.services.long_steps import work
+from tests.services.long_steps import LongStep, Nothing
 
 pytestmark = pytest.mark.real_loop
 
 PATIENCE = 120.0
-
-
-@dataclass
-class Nothing:
-    pass
 
 
 class Outside:
@@ -108,7 +102,7 @@ async def test_a_member_gets_the_outcome_and_knows_when_the_runner_is_gone(start
     outside.may_end.set()
     assert (await others.ask_runner(address, question._replace(hold=PATIENCE))).result == '"done"'
     await others.reach_peer(PATIENCE)
-    await runner.close()
+    await runner.drain(0)
     assert await others.ask_runner(address, question) == Report()
     assert not others._channels
 
@@ -130,7 +124,6 @@ async def test_a_group_with_another_founding_dials_nobody(start):
     assert await engine_of(copy).runners.others.ask_runner(address, question._replace(is_cancelled=True)) == Report()
     assert not any("AwaitStep" in str(sample) for sample in original._hosting._count_calls())
     assert outside.events == ["begins"]
-    await original.close()
 
 
 @pytest.mark.slow
@@ -142,7 +135,6 @@ async def test_a_node_on_another_database_neither_takes_nor_cancels_a_step(start
     with pytest.raises(OrbitError, match="uses a copy"):
         await engine_of(copy).runners.others.ask_runner(address, question._replace(is_cancelled=True))
     assert outside.events == ["begins"]
-    await original.close()
 
 
 async def test_a_node_alone_is_never_cut_off(start):
@@ -153,7 +145,7 @@ async def test_a_node_alone_is_never_cut_off(start):
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(sys.platform == "win32", reason="no signal pauses a process")
 @pytest.mark.parametrize("store", ["raft with TLS", "etcd"])
-async def test_a_pause_of_a_node_with_shards_repeats_no_job(store, tmp_path, database_url, etcd_url):
+async def test_a_pause_of_a_node_with_shards_repeats_no_step(store, tmp_path, database_url, etcd_url):
     paths = [str(Path(__file__).parent), *filter(None, [os.environ.get("PYTHONPATH")])]
     settings = {"PYTHONPATH": os.pathsep.join(paths), "ORBIT_SHARDS": "2"}
     settings |= {"ORBIT_LEASE_DURATION": "60s", "ORBIT_FAILOVER_TIMEOUT": "3s"}
@@ -174,7 +166,7 @@ async def test_a_pause_of_a_node_with_shards_repeats_no_job(store, tmp_path, dat
             cluster_file = cluster.cluster_file
         client = OrbitClient(nodes[0].url, cluster_file=cluster_file, request_timeout=PATIENCE)
         await stack.enter_async_context(client)
-        runs = [await client.launch(work, str(tmp_path), name, id=name) for name in names]
+        runs = [await client.launch(client.actor(LongStep, name).run, str(tmp_path), name) for name in names]
         await until(lambda: len(begun.read_text(encoding="utf-8").split()) >= len(names))
 
         os.killpg(nodes[-1].pid, signal.SIGSTOP)

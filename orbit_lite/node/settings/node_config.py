@@ -166,7 +166,7 @@ class NodeConfig(Config):
     lease_duration: float = seconds(_Unset(15.0), 0.2, 86_400.0, key="cluster.lease_duration")
     """How long a silent node keeps its actors where `failover_timeout` does not apply: without Raft and `directory`,
     for a voter without which there is no majority, and while a voter runs a release before 0.2.0. It must be at least
-    twice `announce_interval`."""
+    twice `announce_interval`. The running jobs and steps of a silent node begin again after twice this time."""
 
     expected_nodes: int = whole(1, 1, 100_000, key="cluster.expected_nodes")
     """How many nodes start together. For up to 10 s after its start, a node places no actor until this many nodes have

@@ -156,17 +156,20 @@ class Workflows:
         awaited = [execution for execution in self._executions() if execution.has_attempts]
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
-                while any(execution.has_attempts for execution in awaited):
+                while self.strays.are_awaited or any(execution.has_attempts for execution in awaited):
                     await asyncio.sleep(_DRAIN_POLL)
                     if move is not None:
                         await move(
                             [runs.host.reference for runs in self._active() if runs.executions.wait_for_next_node]
                         )
+                    adopters = [execution for execution in self._executions() if execution.tasks.effects]
+                    awaited = list(dict.fromkeys([*awaited, *adopters]))
         late = [execution for execution in awaited if execution.tasks.attempts and not execution.tasks.is_stopped]
         for execution in late:
             execution.stop()
+        late_strays = self.strays.cut_off()
         await asyncio.sleep(0)  # they leave the node's calls
-        return len(awaited) - len(late), len(late)
+        return len(awaited) - len(late), len(late) + late_strays
 
     def drain(self) -> None:
         """Like `begin_no_steps`, and send waiting callers to other nodes."""

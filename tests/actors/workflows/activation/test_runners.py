@@ -96,6 +96,16 @@ class Cluster(MemoryCluster):
             await asyncio.sleep(0.1)
         await asyncio.sleep(0.1)
 
+    async def drain(self, member):
+        """Do the first part of a drain, which is for steps."""
+
+        async def drain():
+            await member.actors._finish_steps(100, False)
+
+        task = member.process.spawn(drain())
+        while not task.done():  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
     def home(self, key="flow"):
         reference = AddressableReference.of("Task", key)
         [home] = [member for member in self._cluster.hosts.values() if reference in member.actors._cells]
@@ -190,6 +200,31 @@ async def test_a_member_that_would_not_ask_makes_a_step_end_with_its_lease(clust
     await cluster.strike("partition", 5)
     await cluster.until("begins", 2)
     assert cluster.events == ["begins", "is cancelled", "begins"]
+
+
+@virtual_time
+async def test_a_drain_waits_until_the_next_home_has_saved_the_result(cluster):
+    run = await cluster.begin_work(30)
+    await cluster.move()
+    await cluster.drain(cluster.runners[0])
+    cluster.kill(cluster.runners[0].node_id.key)
+    assert (await run.result(), cluster.events) == ("done", ["begins", "ends"])
+
+
+@virtual_time
+async def test_nobody_waits_for_a_drained_node_that_has_not_begun_the_step(cluster):
+    async def flow(task):
+        await task.context.step("work", cluster.work, 1)
+        return await task.context.step("thread", str, "done")
+
+    run = await cluster.begin(flow)
+    [runner] = cluster.runners
+    runner.actors._shared.threads.pause_steps()
+    await asyncio.sleep(2)
+    await cluster.drain(runner)
+    await asyncio.sleep(1)
+    cluster.isolate(runner.node_id.key)
+    assert await run.result(timeout=PATIENCE) == "done"
 
 
 # ---------------------------------------------------------------- failures
