@@ -36,6 +36,7 @@ from benchmarks.cluster.etcd import etcd
 from benchmarks.cluster.failover import CASES, failover
 from benchmarks.cluster.join import join
 from benchmarks.cluster.raft import raft
+from benchmarks.headline import headline
 from benchmarks.network import cost_chart
 from benchmarks.network.balancing import balancing
 from benchmarks.network.codec import codec
@@ -62,6 +63,7 @@ from benchmarks.processes import Contender, SideFailed
 from benchmarks.run import FLOOR, OURS, Run, interpreter
 
 SCENARIOS = {
+    "headline": headline,
     "unary": unary,
     "pool": pool,
     "payload": payload,
@@ -219,7 +221,7 @@ def write(options: argparse.Namespace, run: Run, facts: report.Facts) -> None:
         options.svg.write_text(svg(run.results), encoding="utf-8")
     if options.markdown:
         page: Path = options.markdown
-        caption = facts.caption(run.results)
+        caption = facts.caption()
         page.write_text(summary.renewed(page.read_text(encoding="utf-8"), run, caption), encoding="utf-8")
         if chart := cost_chart.chart(run.results):
             page.with_name(cost_chart.NAME).write_text(chart, encoding="utf-8")

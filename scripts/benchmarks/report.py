@@ -17,7 +17,7 @@ from rich.table import Table
 from benchmarks.actors import queued_jobs, tasks
 from benchmarks.actors.commit import COUNTS
 from benchmarks.processes import available, halves
-from benchmarks.results import NOISY, Results, Spread
+from benchmarks.results import FOREIGN, Results, Spread
 from benchmarks.run import OURS, REFERENCE, Run
 from benchmarks.targets import Verdict, verdicts
 
@@ -197,8 +197,6 @@ ALONE = {
     "telemetry",
 }
 MOST_WARNINGS = 8
-#: A run counts as disturbed if other processes use more cores; kernel threads and the progress line need some.
-FOREIGN = 0.15
 Row = tuple[str, ...]
 
 
@@ -243,19 +241,12 @@ class Facts:
         """Whether the machine had other work before the run."""
         return self.load_before[0] > 0.5
 
-    def caption(self, results: Results) -> str:
-        """Return the line below a table of the documentation."""
-        return f"`{self.command}` on {self.machine}, {self.python}. {self._verdict_on_noise(results)}"
-
-    def _verdict_on_noise(self, results: Results) -> str:
+    def caption(self) -> str:
+        """Return the line below a table of the documentation. The table itself marks its disturbed rows."""
+        caption = f"`{self.command}` on {self.machine}, {self.python}."
         if self.quick:
-            return "**A quick run: not to be quoted.**"
-        if self.was_busy or any(share > FOREIGN for share in foreign_shares(results)):
-            return "**The benchmark judged the machine too busy: not to be quoted.**"
-        noisy = len(list(results.noisy("calls_per_s")))
-        if noisy:
-            return f"**Noisy: the repeats differ by more than {NOISY:.0%} for {noisy} of the run's rates.**"
-        return "The benchmark noticed no noise."
+            return f"{caption} **A quick run: not to be quoted.**"
+        return f"{caption} The machine had other work before the run." if self.was_busy else caption
 
     def lines(self) -> Iterator[str]:
         packages = ", ".join(f"{name} {version}" for name, version in self.packages.items())
@@ -267,7 +258,7 @@ class Facts:
         if self.quick:
             yield "A quick run shows that everything works, not how fast: few calls, 100 streams instead of 1,000."
         if self.was_busy:
-            yield "The machine was not quiet before the run: neither figures nor ratios are to be quoted."
+            yield "The machine was not quiet before the run: see the column `others`, where there is one."
 
 
 def placement() -> str:
@@ -380,8 +371,8 @@ def note_lines(results: Results, scenario: str) -> Iterator[str]:
 
 
 def foreign_shares(results: Results) -> list[float]:
-    """Return for each figure the most cores that other processes took meanwhile."""
-    return [max(metrics["others"]) for metrics in results.values.values() if "others" in metrics]
+    """Return for each figure the median of the cores that other processes took meanwhile."""
+    return [Spread.of(metrics["others"]).median for metrics in results.values.values() if "others" in metrics]
 
 
 def warnings(results: Results) -> Iterator[str]:
@@ -390,7 +381,7 @@ def warnings(results: Results) -> Iterator[str]:
         # This shifts the ratios, too: contenders with few threads lose more.
         yield (
             f"other processes took more than {FOREIGN:g} cores during {len(disturbed)} of {len(foreign)} figures, "
-            f"up to {max(disturbed):.2f}: neither figures nor ratios are to be quoted"
+            f"up to {max(disturbed):.2f}: their rows are not to be quoted"
         )
     noisy = sorted(results.noisy("calls_per_s"), key=lambda pair: pair[1].relative, reverse=True)
     for key, spread in noisy[:MOST_WARNINGS]:

@@ -10,6 +10,8 @@ from typing import Any
 
 #: A figure is noisy if its (max - min) / median is larger.
 NOISY = 0.30
+#: A figure is disturbed if other processes use more cores in most repeats; the kernel and the progress line need some.
+FOREIGN = 0.15
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +37,11 @@ class Spread:
     @property
     def is_noisy(self) -> bool:
         return self.relative > NOISY
+
+    @property
+    def says_nothing(self) -> bool:
+        """Whether a rate or a ratio has varied by more than a factor of two."""
+        return self.high > 2 * self.low > 0
 
 
 def percentile(ordered: Sequence[float], part: float) -> float:
@@ -81,6 +88,11 @@ class Results:
     def ratio(self, scenario: str, case: str, metric: str, ours: str, theirs: str) -> Spread | None:
         """Return ours divided by theirs, repeat by repeat, since both were measured one after the other."""
         return ratio_of(self.get(scenario, case, ours, metric), self.get(scenario, case, theirs, metric))
+
+    def is_disturbed(self, scenario: str, case: str) -> bool:
+        """Return whether other processes were busy during most repeats of one of the case's contenders."""
+        shares = (self.spread(scenario, case, contender, "others") for contender in self.contenders(scenario))
+        return any(share is not None and share.median > FOREIGN for share in shares)
 
     def scenarios(self) -> list[str]:
         """All that were run, also those of which there is only a note that says why nothing was measured."""

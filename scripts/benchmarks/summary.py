@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
+from benchmarks import headline
 from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, steps, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import containers, distance, etcd, failover, raft
@@ -22,6 +23,8 @@ from benchmarks.targets import against, times
 
 #: The mark of the table of CPU against size.
 COSTS = "costs"
+#: Follows the name of a row that is not to be quoted.
+DISTURBED = "(disturbed)"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +62,9 @@ _TOTALS = {"all": "durable call", "all, for a transfer": "transfer", "all, for a
 FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, failover.ON_ETCD)
 
 TABLES = {
+    headline.SCENARIO: tuple(
+        _ratio(f"{case} ÷ {peer}", headline.SCENARIO, case, peer) for case, peer in headline.PEERS.items()
+    ),
     "calls": (
         Figure("tiny gRPC calls/s, 1 in flight", "unary", unary.case("tiny", 1), peers=_GRPC),
         Figure("tiny gRPC calls/s, 16 in flight", "unary", unary.case("tiny", 16), peers=_GRPC),
@@ -87,7 +93,7 @@ TABLES = {
     "balancing": tuple(Figure(f"{case}: p99, µs", "balancing", case, "p99_us") for case in balancing.CASES),
     "actors": (
         Figure("calls/s of actors without a state", "actors", _DIRECT),
-        Figure("calls/s if the method awaits", "actors", _WAITING),
+        Figure("calls/s of actors without a state, if the method awaits", "actors", _WAITING),
         Figure("calls/s through a node that forwards them", "actors", _FORWARDED),
         Figure(live.DELIVERIES[False, 1], live.SCENARIO, live.DELIVERIES[False, 1], "figure"),
     ),
@@ -243,9 +249,11 @@ def _rows(figures: Sequence[Figure], results: Results, others: Sequence[str]) ->
     yield ["figure", "median", *["range"] * varies, *interpreters, *["beside"] * compares]
     yield ["---", *["---:"] * (1 + varies + len(measured)), *["---"] * compares]
     for figure in figures:
-        if ours := figure.of(results):
+        ours = figure.of(results)
+        if ours is not None and not (figure.metric == "calls_per_s" and ours.says_nothing):
+            is_disturbed = results.is_disturbed(figure.scenario, str(figure.case))
             yield [
-                figure.text,
+                f"{figure.text} {DISTURBED}" if is_disturbed else figure.text,
                 _rounded(ours.median),
                 *[spread(figure)] * varies,
                 *(elsewhere(figure).get(name, "") for name in measured),

@@ -16,7 +16,7 @@ import pytest
 
 pytestmark = [pytest.mark.systems, pytest.mark.slow, pytest.mark.timeout(300)]
 
-README = Path(__file__).parents[2] / "README.md"
+PAGE = Path(__file__).parents[2] / "docs/app/transactions.md"
 #: Further options of each node. It stops when its input is closed.
 SERVE = "--actors bank --grpc-port 0 --http-port off --log-level error --json --die-with-parent"
 
@@ -65,10 +65,10 @@ class Terminal:
 
 @pytest.fixture
 def terminal(tmp_path):
-    """A terminal in a folder that has the README's bank.py."""
+    """A terminal in a folder that has the manual's bank.py."""
     folder = tmp_path / "mon café"
     folder.mkdir()
-    bank = re.search(r"```python bank\.py\n(.*?)```", README.read_text(encoding="utf-8"), re.DOTALL)[1]
+    bank = re.search(r"```python bank\.py\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)[1]
     with ExitStack() as nodes:
         terminal = Terminal(folder, nodes)
         terminal.save("bank.py", bank)

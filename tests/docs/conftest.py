@@ -144,7 +144,7 @@ class Reader:
     # ------------------------------------------------------------ what happens between the blocks
 
     def begin_with_a_cluster(self) -> None:
-        """Start three nodes with the bank of the README, and ask the first one."""
+        """Start three nodes with the bank of the demo, and ask the first one."""
         for command in CLUSTER:
             self.run("the cluster", command, None)
         self.ask("https://10.0.0.1:50051")

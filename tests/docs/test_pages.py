@@ -17,7 +17,7 @@ With a name, as in `toml node.toml`, a block is saved. Readers do not see the na
 `orbit-lite serve`, and what ends with &, goes on until the end of the page, or until the same command is shown again
 with ^C below it. Comments say what happens between the blocks:
 
-    <!-- a cluster runs -->     three nodes, node-1 at 10.0.0.1 and so on, with the bank of the README, where
+    <!-- a cluster runs -->     three nodes, node-1 at 10.0.0.1 and so on, with the bank of the demo, where
                                 alice has 1000
     <!-- etcd runs -->          at localhost:2379; without the program, the rest of the page is skipped
     <!-- PostgreSQL runs -->    at postgresql://orbit@db/shop
@@ -255,8 +255,9 @@ def test_files_and_folders_that_the_pages_name_exist():
     assert {path for path in named if not (ROOT / path).exists()} == set()
 
 
-def test_the_readme_shows_the_bank_of_the_demo() -> None:
-    shown = [code for _, name, code in _BLOCK.findall(PAGES[0].read_text(encoding="utf-8")) if name == "bank.py"]
+def test_the_manual_shows_the_bank_of_the_demo() -> None:
+    page = ROOT / "docs/app/transactions.md"
+    shown = [code for _, name, code in _BLOCK.findall(page.read_text(encoding="utf-8")) if name == "bank.py"]
     assert shown == [(ROOT / "orbit_lite/cli/demo/bank.py").read_text(encoding="utf-8")]
 
 

@@ -5,14 +5,13 @@ import sqlite3
 import subprocess
 import sys
 import uuid
-from contextlib import closing, suppress
+from contextlib import closing
 from decimal import Decimal
 
 import pytest
 
 from orbit_lite import (
     IdempotencyKeyReused,
-    InvocationFailed,
     OrbitClient,
     OrbitNode,
     UniqueViolation,
@@ -114,12 +113,9 @@ async def check_runs(caller, commit):
     assert {name: await run_of(caller, name).result(30) for name in DUE} == {name: RESULTS[name] for name in DUE}
     for name in ("completed", "failed", "cancelled"):
         assert await run_of(caller, name).status() == name
-    if commit in RELEASES[:5]:
+    if commit in RELEASES[:5]:  # the paused run of a later release soon goes on by itself, since this code fits
         assert await run_of(caller, "paused").status() == "paused"
-        await run_of(caller, "paused").resume()
-    else:  # the code that fits resumes the run by itself, unless an import has brought the run later
-        with suppress(InvocationFailed):
-            await run_of(caller, "paused").resume()
+    await run_of(caller, "paused").resume()
     for name in STATUSES:
         await caller.actor(Flow, name).send("go", "go")
     assert {name: await run_of(caller, name).result(30) for name in RESULTS} == RESULTS

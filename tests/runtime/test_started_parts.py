@@ -14,8 +14,8 @@ from tests.runtime import started_parts
 pytestmark = [pytest.mark.pypy, pytest.mark.newest]
 
 
-def run(folder, *arguments):
-    command = [sys.executable, started_parts.__file__, *arguments]
+def run(folder, *arguments, options=()):
+    command = [sys.executable, *options, started_parts.__file__, *arguments]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     assert (done.returncode, done.stdout.strip()) == (0, "imported:"), done.stderr
     return done.stderr
@@ -24,6 +24,13 @@ def run(folder, *arguments):
 @pytest.mark.parametrize("part", ["server", "raft", "node", "workflows"])
 def test_a_started_part_imports_nothing(part, tmp_path):
     run(tmp_path, part, "watch")
+
+
+@pytest.mark.parametrize("part", ["server", "raft"])
+def test_the_network_layer_runs_with_the_smallest_install(part, tmp_path):
+    left_out = ["click", "cronsim", "h11", "h2", "hyperframe", "multidict", "rich", "uvicorn"]
+    block = f"import runpy, sys; sys.modules.update(dict.fromkeys({left_out})); del sys.argv[0]"
+    run(tmp_path, part, "watch", options=["-c", f"{block}; runpy.run_path(sys.argv[0], run_name='__main__')"])
 
 
 async def test_a_started_client_imports_nothing(tmp_path):

@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from benchmarks import report, summary, targets, works
+from benchmarks import headline, report, summary, targets, works
 from benchmarks.actors import (
     commit,
     durable,
@@ -471,15 +471,24 @@ def test_a_disturbed_run_says_so() -> None:
     assert warning.startswith("other processes took more than 0.15 cores during 1 of 2 figures, up to 0.90")
 
 
-def test_a_caption_has_the_verdict_on_noise():
-    quiet = report.Facts.gather(Run(()), [], LOAD, LOAD)
-    busy = report.Facts.gather(Run(()), [], (2.0, 0.0, 0.0), LOAD)
-    found = results([100, 100], [100, 100])
-    assert quiet.caption(found).endswith("noticed no noise.")
-    assert "more than 30% for 1 of" in quiet.caption(results([100, 200], [100, 100]))
-    assert "not to be quoted" in busy.caption(found)
-    found.add("unary", TINY, "disturbed", {"calls_per_s": 100.0, "others": 0.9})
-    assert "not to be quoted" in quiet.caption(found)
+def test_a_caption_names_a_quick_run_and_a_busy_machine():
+    assert "other work" not in report.Facts.gather(Run(()), [], LOAD, LOAD).caption()
+    assert "other work" in report.Facts.gather(Run(()), [], (2.0, 0.0, 0.0), LOAD).caption()
+    assert "not to be quoted" in report.Facts.gather(Run((), quick=True), [], LOAD, LOAD).caption()
+
+
+def test_noise_is_judged_row_by_row():
+    run = Run((Contender(OURS, OURS),))
+    quiet, disturbed, wide, _ = headline.PEERS
+    for case, rates, others in ((quiet, (30, 40), 0.0), (disturbed, (30, 40), 0.5), (wide, (8, 22), 0.0)):
+        for rate in rates:
+            run.results.add("headline", case, OURS, {"calls_per_s": rate, "others": 0.0})
+            run.results.add("headline", case, "grpc.aio", {"calls_per_s": 10, "others": others})
+    table = summary.renewed("<!-- scripts/bench writes headline -->\n<!-- to here -->", run, "")
+    assert [line for line in table.splitlines() if "÷" in line] == [
+        f"| {quiet} ÷ grpc.aio | 3.5 | 3–4 |",
+        f"| {disturbed} ÷ grpc.aio (disturbed) | 3.5 | 3–4 |",
+    ]
 
 
 def test_a_busy_machine_is_reported() -> None:

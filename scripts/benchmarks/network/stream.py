@@ -19,11 +19,11 @@ def stream(run: Run) -> Iterator[Step]:
         yield f"stream: {contender.name}", partial(measure, run, contender, repeat)
 
 
-def measure(run: Run, contender: Contender, repeat: int) -> None:
+def measure(run: Run, contender: Contender, repeat: int, scenario: str = "stream", case: str = CASE) -> None:
     pair = run.pair(contender)
     pair.connect()
     try:
         pair.chat(run.warm_up(contender) if repeat == 0 else run.seconds / 5)
-        run.results.add("stream", CASE, contender.name, pair.chat(run.seconds))
+        run.results.add(scenario, case, contender.name, pair.chat(run.seconds))
     finally:
         pair.close()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from benchmarks.processes import Contender, Pair
 from benchmarks.run import Run, Step
@@ -68,8 +68,9 @@ def measured(
     size: int = 0,
     connections: int = 1,
     pooled: bool = False,
+    contenders: Sequence[Contender] | None = None,
 ) -> Iterator[Step]:
-    """Yield the steps that measure one case for all contenders."""
+    """Yield the steps that measure one case, by default for all contenders."""
 
     def measure(contender: Contender, repeat: int) -> None:
         pair = run.pair(contender)
@@ -86,6 +87,6 @@ def measured(
             found["mb_per_s"] = found["calls_per_s"] * size * 2 / 1e6
         run.results.add(scenario, name, contender.name, found)
 
-    for repeat, contender in run.interleaved(run.contenders):
+    for repeat, contender in run.interleaved(run.contenders if contenders is None else contenders):
         label = f"{scenario}: {name}, {contender.name}"
         yield label, lambda contender=contender, repeat=repeat: measure(contender, repeat)  # type: ignore[misc]

@@ -1,0 +1,32 @@
+"""The few ratios that README repeats. Each is measured in rounds, in which orbit-lite and its peer take turns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+
+from benchmarks.actors.commit import Sides
+from benchmarks.actors.durable import POSTGRES
+from benchmarks.actors.postgres import missing
+from benchmarks.network import stream, unary
+from benchmarks.processes import Contender
+from benchmarks.run import OURS, REFERENCE, Run, Step
+
+SCENARIO = "headline"
+#: Cases of unary calls: the work, and how many are in flight.
+_CALLS = {"tiny gRPC calls/s, 1 in flight": ("tiny", 1), "typical gRPC calls/s, 16 in flight": ("typical", 16)}
+_STREAM = "messages/s on a two-way stream"
+_DURABLE = "durable calls/s on one node, 64 in flight"
+#: The peer of each case.
+PEERS = {**dict.fromkeys([*_CALLS, _STREAM], REFERENCE), _DURABLE: POSTGRES}
+
+
+def headline(run: Run) -> Iterator[Step]:
+    contenders = run.of_kind(OURS, REFERENCE)
+    for case, (work, in_flight) in _CALLS.items():
+        yield from unary.measured(run, SCENARIO, case, work, in_flight, contenders=contenders)
+    for repeat, contender in run.interleaved(contenders):
+        yield f"{SCENARIO}: {_STREAM}", partial(stream.measure, run, contender, repeat, SCENARIO, _STREAM)
+    if not missing():
+        contenders = [*run.of_kind(OURS), Contender(POSTGRES, POSTGRES)]
+        yield from Sides(run, SCENARIO).steps(contenders, {_DURABLE: (1, "call", 64)})
