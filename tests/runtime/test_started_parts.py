@@ -41,6 +41,8 @@ async def test_a_started_client_imports_nothing(tmp_path):
 @pytest.mark.skipif(not hasattr(os, "chroot") or os.geteuid() != 0, reason="only root may call chroot")
 @pytest.mark.parametrize("part", ["server", "raft", "node"])
 def test_a_part_serves_and_stops_after_chroot(part, tmp_path):
+    if part == "node" and sys.implementation.name == "pypy":
+        pytest.skip("PyPy draws the ids of actors' calls from /dev/urandom")
     log = run(tmp_path, part, "chroot")
     assert "No such file" not in log
     assert "unable to open" not in log

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import logging
-import secrets
+import random
 
 from grpclib.exceptions import GRPCError  # services raise it: those that betterproto generates, and users' own
 
+from orbit_lite._system import in_forked_child
 from orbit_lite.errors import OrbitError, Status
 from orbit_lite.rpc.context import current_call
 from orbit_lite.rpc.wire.details import as_details
@@ -15,6 +16,9 @@ from orbit_lite.rpc.wire.errors import StatusReply, told_to_caller
 __all__ = ["status_of"]
 
 log = logging.getLogger("orbit_lite.rpc")
+#: Not `secrets`, for which PyPy opens /dev/urandom each time: a chroot may lack that file.
+_references = random.Random()
+in_forked_child(_references.seed)
 
 
 def status_of(exception: BaseException) -> StatusReply:
@@ -34,7 +38,7 @@ def status_of(exception: BaseException) -> StatusReply:
         return StatusReply(exception.code, text, as_details(exception.details), metadata)
     if isinstance(exception, GRPCError):
         return StatusReply(Status(exception.status.value), exception.message or "", as_details(exception.details))
-    reference = secrets.token_hex(4)
+    reference = _references.randbytes(4).hex()
     kind = type(exception).__name__
     call = current_call()
     extra = {} if call is None else {"method": call.method, "peer": str(call.peer)}
