@@ -25,7 +25,8 @@ class Servable(Protocol):
     """A service: methods by path.
 
     It may also have `__guard__(call: ServerCall)`, which works like `Server`'s guard for this service's methods only.
-    For `__shortcuts__()`, see `shortcut`.
+    For `__shortcuts__()`, see `shortcut`. `__tasks__()` returns its tasks that outlast their calls: a drain waits for
+    them as for calls, and they are cancelled when the server stops.
     """
 
     def __mapping__(self) -> Mapping[str, Any]: ...

@@ -152,6 +152,8 @@ class Server:
             handlers = [*handlers, self._reporter]
         #: Takes out of a handler's error what its caller must not learn.
         self._conceal: Callable[[BaseException], None] = lambda _: None
+        handlers = list(handlers)
+        self._task_lists = [handler.__tasks__ for handler in handlers if hasattr(handler, "__tasks__")]
         self._routes = routes_of(handlers, guard, None if self._reporter is None else self._reporter.attach)
         self._listeners = Listeners(self.config.handshake_timeout, self.config.max_handshakes)
         self._connections: set[Connection] = set()
@@ -522,12 +524,24 @@ class Server:
             _, late = await asyncio.wait(running, timeout=grace)
         else:
             late = set()
+        if not late and (tasks := self._service_tasks()):
+            await asyncio.wait(tasks, timeout=max(0.0, until - asyncio.get_running_loop().time()))
         self._end_calls(late)
-        await self._wait_for(late)
+        await self._wait_for(late | self._cancel_service_tasks())
         for connection in list(self._connections):
             connection.go_away(final=True)
         await asyncio.gather(*[connection.wait_delivered(until) for connection in self._connections])
         return DrainResult(len(running) - len(late), len(late))
+
+    def _service_tasks(self) -> set[asyncio.Task[None]]:
+        """Return the tasks of services that may outlast their calls: see `Servable`."""
+        return {task for tasks in self._task_lists for task in tasks()}
+
+    def _cancel_service_tasks(self) -> set[asyncio.Task[None]]:
+        tasks = self._service_tasks()
+        for task in tasks:
+            task.cancel()
+        return tasks
 
     def _end_streams(self) -> None:
         """End all calls that are not unary, for an owner whose drain must not wait for them."""
@@ -544,6 +558,7 @@ class Server:
         self.queue.close()
         self._listeners.stop()
         self._end_calls(list(self._calls))
+        self._cancel_service_tasks()
         if self._expiry is not None:
             self._expiry.stop()
         for connection in list(self._connections):
@@ -553,7 +568,7 @@ class Server:
     async def wait_closed(self) -> None:
         """Wait until the server has stopped completely, at most cancel_grace and about a second after `close`."""
         await self._closed.wait()
-        await self._wait_for(set(self._calls))
+        await self._wait_for({*self._calls, *self._service_tasks()})
         if self._connections:
             waits = [create_task(connection.wait_closed()) for connection in self._connections]
             await asyncio.wait(waits, timeout=CLOSE_GRACE)
@@ -582,7 +597,8 @@ class Server:
             return
         _, stuck = await asyncio.wait(tasks, timeout=self.config.cancel_grace)
         for task in stuck:
-            log.warning("handler of %s did not end when cancelled", self._calls[task].method.path)
+            name = self._calls[task].method.path if task in self._calls else task.get_name()
+            log.warning("handler of %s did not end when cancelled", name)
 
     async def __aenter__(self) -> Server:
         return self

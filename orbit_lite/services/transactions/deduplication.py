@@ -3,21 +3,27 @@
 While a message is still being handled, its duplicates wait for the same result. We forget transient failures
 (`retryable`) at once, because the sender should retry. Any other failure is an answer: we keep its text, like a
 success. The window is limited in entries and in age, and never drops a message that is being handled.
+
+A handler goes on when all its callers have left, since a retry is probably on its way. It is *abandoned* until then.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Hashable
+from collections import Counter, OrderedDict
+from collections.abc import Awaitable, Callable, Coroutine, Hashable
+from functools import partial
+from typing import Any
 
 from orbit_lite.background import create_task
-from orbit_lite.errors import OrbitError, from_description
+from orbit_lite.errors import Executed, NetworkError, OrbitError, OverloadedError, from_description
 
 __all__ = ["DeduplicationWindow"]
 
 #: Characters that we keep of a failure's text.
 _LONGEST = 800
+#: Number of abandoned handlers from which new messages are refused.
+MAX_ABANDONED = 1_000
 
 
 class DeduplicationWindow:
@@ -29,16 +35,17 @@ class DeduplicationWindow:
         self._clock = clock
         self._answers: OrderedDict[Hashable, tuple[float, str | None]] = OrderedDict()
         self._running: dict[Hashable, asyncio.Task[None]] = {}
+        self._callers: Counter[asyncio.Task[None]] = Counter()  # of the running handlers that have any
         #: Messages that got the answer of an earlier one.
         self.duplicates = 0
 
-    async def once(self, key: Hashable, handle: Callable[[], Awaitable[None]]) -> None:
-        """Run `handle` unless this key was handled within the window. Raises the error of the first run.
+    @property
+    def tasks(self) -> list[asyncio.Task[None]]:
+        """The handlers that are running."""
+        return list(self._running.values())
 
-        When the caller that started the run is cancelled, the run continues as long as another caller waits for it.
-        """
-        while (task := self._running.get(key)) is not None and task.cancelling():
-            await asyncio.wait([task])  # all its callers have left: let it end, then run again
+    async def once(self, key: Hashable, handle: Callable[[], Awaitable[None]]) -> None:
+        """Run `handle` unless this key was handled within the window. Raises the error of the first run."""
         self._forget_old()
         if key in self._answers:
             self.duplicates += 1
@@ -46,12 +53,37 @@ class DeduplicationWindow:
             if failure is not None:
                 raise from_description(failure)
             return
-        if task is None:
-            task = self._running[key] = create_task(self._run(key, handle))
-            task.add_done_callback(_retrieve)
-        else:
+        await self.join(key, partial(self._run, key, handle))
+
+    async def join(self, key: Hashable, handle: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Wait for the handler of this key, and start it unless it runs. Cancelling this does not cancel the handler.
+
+        Raises the handler's error, and OverloadedError if too many handlers are abandoned.
+        """
+        task = self._running.get(key)
+        if task is not None:
             self.duplicates += 1
-        await _join(task)
+        elif len(self._running) - len(self._callers) >= MAX_ABANDONED:
+            raise OverloadedError(f"{MAX_ABANDONED} handlers of transaction messages have outlasted their callers")
+        else:
+            task = self._running[key] = create_task(handle(), name="a transaction message")
+            task.add_done_callback(partial(self._ended, key))
+        self._callers[task] += 1
+        try:
+            await asyncio.wait([task])
+        finally:
+            self._callers[task] -= 1
+            if self._callers[task] <= 0:
+                del self._callers[task]
+        if task.cancelled():
+            raise NetworkError("the handler was cancelled", executed=Executed.MAYBE)
+        task.result()
+
+    def _ended(self, key: Hashable, task: asyncio.Task[None]) -> None:
+        del self._running[key]
+        del self._callers[task]
+        if not task.cancelled():
+            task.exception()  # else asyncio would log it if no caller is left
 
     async def _run(self, key: Hashable, handle: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -63,8 +95,6 @@ class DeduplicationWindow:
             raise
         else:
             self._remember(key, None)
-        finally:
-            del self._running[key]
 
     def _remember(self, key: Hashable, answer: str | None) -> None:
         self._answers[key] = self._clock(), answer
@@ -78,24 +108,3 @@ class DeduplicationWindow:
             if self._answers[oldest][0] > limit:
                 return
             del self._answers[oldest]
-
-
-_waiters: dict[asyncio.Task[None], int] = {}
-
-
-async def _join(task: asyncio.Task[None]) -> None:
-    """Wait for a task that others wait for, too. Cancel the task when its last waiter is cancelled."""
-    _waiters[task] = _waiters.get(task, 0) + 1
-    try:
-        await asyncio.shield(task)
-    finally:
-        _waiters[task] -= 1
-        if not _waiters[task]:
-            del _waiters[task]
-            task.cancel()  # no effect if it is done
-
-
-def _retrieve(task: asyncio.Task[None]) -> None:
-    """Mark the exception as retrieved, so that asyncio does not log it: the waiters have received it."""
-    if not task.cancelled():
-        task.exception()

@@ -4,7 +4,9 @@ A message goes to the handler that is registered for its target's actor type. Se
 know whether it arrived. So we handle a message once per (transaction, kind, target, sender), and a vote or an
 acknowledgement once per content. A repeated message gets the first one's answer, and waits for it if necessary.
 Questions and answers about a transaction's status change nothing, so we handle them every time. A handler that records
-in the log what it has done gets every message, because it remembers for longer than this process would.
+in the log what it has done gets a message again once it has returned, because it remembers for longer than we would.
+
+A caller's time limit ends only its wait. The handler goes on, so that the retry finds it: see `HANDLER_TIME`.
 
 A refusal by the handler is an answer (`success` false and the reason), as in Orbit-RS. So is a target that has no
 handler here. A malformed message ends the call with INVALID_ARGUMENT instead.
@@ -69,6 +71,8 @@ _Result = TypeVar("_Result")
 #: The number of answers to remember, and for how many seconds: longer than any sender resends a message.
 WINDOW_SIZE = 100_000
 WINDOW_AGE = 600.0
+#: Seconds after which a handler is cancelled, unless the caller that has started it allows more.
+HANDLER_TIME = 300.0
 #: Targets of one broadcast that are handled at the same time, and the most that one broadcast may have.
 BROADCAST_AT_ONCE = 64
 MAX_TARGETS = 10_000
@@ -113,7 +117,7 @@ class OrbitTransactionService(TransactionServiceBase):
     def set_default_handler(self, handler: TransactionHandler | None, *, remembers: bool = False) -> None:
         """Dispatch messages for all other types to `handler`; None: refuse them.
 
-        remembers: the handler recognises repeated messages itself, and gets them all.
+        remembers: the handler recognises repeated messages itself. It gets all but those that it is still handling.
         """
         self._default = handler
         self._default_remembers = remembers
@@ -122,6 +126,10 @@ class OrbitTransactionService(TransactionServiceBase):
     def duplicates(self) -> int:
         """Repeated messages that got the first one's answer."""
         return self._window.duplicates
+
+    def __tasks__(self) -> list[asyncio.Task[None]]:
+        """Return the running handlers, which end with the server: see `Servable`."""
+        return self._window.tasks
 
     # ------------------------------------------------------------ the four methods
 
@@ -198,7 +206,7 @@ class OrbitTransactionService(TransactionServiceBase):
         if handler is None:
             return AddressableNotFound(str(target))
         deadline = current_deadline()
-        gets_all = handler is self._default and self._default_remembers
+        remembers = handler is self._default and self._default_remembers
 
         async def handle() -> None:
             try:
@@ -208,12 +216,20 @@ class OrbitTransactionService(TransactionServiceBase):
             except Exception as error:
                 raise InternalError(status_of(error).message) from error
 
+        async def handle_in_own_time() -> None:
+            limit = max(HANDLER_TIME, 0.0 if deadline is None else deadline.remaining())
+            with deadline_scope(Deadline.after(limit), inherit=False):
+                async with asyncio.timeout(limit):
+                    await handle()
+
         try:
             async with asyncio.timeout(None if deadline is None else deadline.remaining()):
-                if gets_all or isinstance(message, QueryStatus | StatusResponse):
+                if isinstance(message, QueryStatus | StatusResponse):
                     await handle()  # a repeated question needs the current answer
+                elif remembers:
+                    await self._window.join(_identity(message, target, sender), handle_in_own_time)
                 else:
-                    await self._window.once(_identity(message, target, sender), handle)
+                    await self._window.once(_identity(message, target, sender), handle_in_own_time)
         except OrbitError as error:
             log.debug("%s for %s refused: %s", message.kind, target, error, extra={"tx": str(message.transaction_id)})
             return error

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from orbit_lite.errors import InvocationFailed, OverloadedError
+from orbit_lite.errors import InvocationFailed, NetworkError, OverloadedError
 from orbit_lite.services.transactions import deduplication
 from orbit_lite.services.transactions.deduplication import DeduplicationWindow
 
@@ -59,7 +59,6 @@ def window(clock: Clock) -> DeduplicationWindow:
 async def _nothing_is_left() -> AsyncIterator[None]:
     yield
     await turns()
-    assert not deduplication._waiters
     assert asyncio.all_tasks() <= {asyncio.current_task()}
 
 
@@ -197,84 +196,46 @@ async def test_the_run_outlives_its_first_caller_as_long_as_another_waits(window
     assert (work.runs, work.cancelled) == (1, 0)
 
 
-async def test_the_last_one_who_leaves_ends_the_run(window: DeduplicationWindow) -> None:
-    work = Work(gate=asyncio.Event())
-    callers = [start(window, work) for _ in range(3)]
-    await turns()
-    for caller in callers:
-        assert work.cancelled == 0
-        caller.cancel()
-        await turns()
-    assert work.cancelled == 1
-    assert all(caller.cancelled() for caller in callers)
-
-
-async def test_an_abandoned_run_is_run_again(window: DeduplicationWindow) -> None:
+async def test_a_run_goes_on_without_callers_and_the_next_caller_joins_it(window: DeduplicationWindow) -> None:
     gate = asyncio.Event()
     work = Work(gate=gate)
     first = start(window, work)
     await turns()
     first.cancel()
     await turns()
-    gate.set()
-    await window.once("key", work)
-    assert (work.runs, window.duplicates) == (2, 0)
-
-
-async def test_a_caller_who_leaves_at_once_leaves_nothing_behind(window: DeduplicationWindow) -> None:
-    work = Work(gate=asyncio.Event())
-    with pytest.raises(TimeoutError):
-        async with asyncio.timeout(0):
-            await window.once("key", work)
-    await turns()
-    assert work.runs == work.cancelled
-    await window.once("key", Work())
-
-
-async def test_a_caller_that_comes_while_an_abandoned_run_cleans_up_is_not_cancelled_with_it(
-    window: DeduplicationWindow,
-) -> None:
-    started, cleaned = asyncio.Event(), asyncio.Event()
-
-    async def slow_to_end() -> None:
-        started.set()
-        try:
-            await asyncio.Event().wait()
-        finally:
-            await cleaned.wait()
-
-    first = start(window, slow_to_end)
-    await started.wait()
-    first.cancel()
-    await turns()
-    work = Work()
-    later = [start(window, work) for _ in range(2)]
-    await turns()
-    assert work.runs == 0  # never two at once
-    cleaned.set()
-    await asyncio.gather(*later)
-    assert work.runs == 1
-
-
-async def test_a_caller_that_comes_while_an_abandoned_run_still_finishes_gets_its_answer(
-    window: DeduplicationWindow,
-) -> None:
-    started, finished = asyncio.Event(), asyncio.Event()
-
-    async def past_the_point_of_return() -> None:
-        started.set()
-        try:
-            await asyncio.Event().wait()
-        except asyncio.CancelledError:
-            await finished.wait()
-
-    first = start(window, past_the_point_of_return)
-    await started.wait()
-    first.cancel()
-    await turns()
-    work = Work()
     second = start(window, work)
     await turns()
-    finished.set()
+    gate.set()
     await second
-    assert (work.runs, window.duplicates) == (0, 1)
+    assert (work.runs, work.cancelled, window.duplicates) == (1, 0, 1)
+    assert (window.tasks, window._callers) == ([], {})
+
+
+async def test_only_new_keys_are_refused_and_only_while_too_many_runs_are_abandoned(window, monkeypatch) -> None:
+    monkeypatch.setattr(deduplication, "MAX_ABANDONED", 2)
+    gate = asyncio.Event()
+    work = Work(gate=gate)
+    callers = [asyncio.create_task(window.once(key, work)) for key in "abc"]
+    await turns()
+    callers[0].cancel()
+    await turns()
+    await window.once("d", Work())
+    callers[1].cancel()
+    await turns()
+    with pytest.raises(OverloadedError):
+        await window.once("e", Work())
+    asyncio.get_running_loop().call_soon(gate.set)
+    await window.once("a", work)
+    await window.once("e", Work())
+    assert (work.runs, work.cancelled) == (3, 0)
+
+
+async def test_the_caller_of_a_cancelled_run_may_retry(window: DeduplicationWindow) -> None:
+    caller = start(window, Work(gate=asyncio.Event()))
+    await turns(1)
+    window.tasks[0].cancel()  # before it has begun
+    with pytest.raises(NetworkError) as caught:
+        await caller
+    assert caught.value.retryable
+    await window.once("key", work := Work())
+    assert work.runs == 1

@@ -41,7 +41,6 @@ from orbit_lite.rpc import (
     Server,
     TransportConfig,
     Unavailable,
-    current_deadline,
 )
 from orbit_lite.services import GrpcTransactionMessageSender, OrbitTransactionService
 from orbit_proto.orbit.transactions import (
@@ -506,13 +505,14 @@ async def test_a_shared_pool_is_left_open(directory: Directory, host: Host) -> N
 
 
 class SlowParticipant(Participant):
-    """Needs more time for B than any attempt has, except the last one."""
+    """Finishes the message for B only in the last attempt, when the sender has counted two others."""
+
+    sender: GrpcTransactionMessageSender
 
     async def handle(self, target: AddressableReference, message: TransactionMessage, *, sender: NodeId) -> None:
-        deadline = current_deadline()
-        if target == B and (deadline is None or deadline.remaining() < 1.0):
-            await asyncio.Event().wait()
         await super().handle(target, message, sender=sender)
+        while target == B and (await self.sender.get_stats()).total_requests < 2:  # noqa: ASYNC110
+            await asyncio.sleep(0.001)
 
 
 @pytest.mark.parametrize("targets", [[B], [A, B, C]])
@@ -528,6 +528,7 @@ async def test_a_message_whose_handler_outlasts_an_attempt_is_sent_again_and_han
     directory.hosts = dict.fromkeys(targets, node)
     config = TransportConfig(request_timeout=1000, attempt_timeout=0.02, retry_attempts=2, retry_backoff_initial=0.0)
     async with GrpcTransactionMessageSender(SELF, directory, config) as sender:
+        participant.sender = sender
         if len(targets) == 1:
             await sender.send_message(B, MESSAGE)
         else:

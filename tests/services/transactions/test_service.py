@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any
@@ -41,10 +42,11 @@ from orbit_lite.model import (
     Vote,
     VoteType,
 )
-from orbit_lite.rpc import Deadline, DeadlineExceeded, InvalidArgument, current_deadline
+from orbit_lite.rpc import Channel, Deadline, InvalidArgument, Server, current_deadline
 from orbit_lite.services import OrbitTransactionService
 from orbit_lite.services.transactions.service import MAX_TARGETS
 from orbit_lite.testing import strategies as orbit
+from orbit_lite.testing.clock import virtual_time
 from orbit_proto.orbit.transactions import (
     BroadcastMessageRequest,
     CommitMessage,
@@ -57,6 +59,7 @@ from orbit_proto.orbit.transactions import (
     TransactionStatusRequest,
     VoteMessage,
 )
+from tests.rpc.virtual import route_to
 
 NODE, PEER = NodeId("n1"), NodeId("n2")
 SENDER = "(default:n2)"
@@ -396,27 +399,6 @@ async def test_a_duplicate_joins_the_first_one_and_outlives_its_caller(
     assert len(participant.handled) == 1
 
 
-async def test_a_message_that_every_caller_gave_up_is_stopped_and_may_come_again(
-    stub: TransactionServiceStub, participant: Participant, until: Any
-) -> None:
-    stopped = asyncio.Event()
-
-    async def hang(target: AddressableReference) -> None:
-        try:
-            await forever(target)
-        finally:
-            stopped.set()
-
-    participant.act = hang
-    caller = asyncio.create_task(stub.send_transaction_message(request()))
-    await until(lambda: participant.handled)
-    caller.cancel()
-    await stopped.wait()
-    participant.act = None
-    assert (await stub.send_transaction_message(request())).success
-    assert len(participant.handled) == 2
-
-
 async def test_a_message_whose_failure_may_pass_is_handled_anew(
     stub: TransactionServiceStub, participant: Participant
 ) -> None:
@@ -442,50 +424,79 @@ async def test_answers_are_forgotten_by_age_and_by_number(connect: Any, particip
 # ------------------------------------------------------------ time limits
 
 
-async def test_the_messages_own_time_limit_ends_its_handling(
-    stub: TransactionServiceStub, participant: Participant
-) -> None:
-    participant.act = forever
-    answer = await stub.send_transaction_message(request(timeout_ms=1))
-    assert (answer.success, answer.error_message) == (False, "Timeout: commit for Account:a was not handled in time")
-    participant.act = None
-    assert (await stub.send_transaction_message(request())).success  # nothing of it was remembered
+@asynccontextmanager
+async def slow_service(seconds, *, remembers=False):
+    """Yield a server in virtual time, a stub, and what becomes of each run of a handler that takes so long."""
+    runs = []
 
-
-@pytest.mark.idle_time
-async def test_the_calls_time_limit_ends_its_handling(
-    stub: TransactionServiceStub, participant: Participant, until: Any
-) -> None:
-    ended = 0
-
-    async def hang(target: AddressableReference) -> None:
-        nonlocal ended
+    async def work(target):
+        runs.append("running")
         try:
-            await forever(target)
-        finally:
-            ended += 1
+            await asyncio.sleep(seconds)
+            runs[-1] = "done"
+        except asyncio.CancelledError:
+            await asyncio.sleep(0.1)
+            runs[-1] = "cancelled"
+            raise
 
-    participant.act = hang
-    await stub.transaction_health_check(HealthCheckRequest())  # connects first, so that the limit does not include that
-    # Which of the two sides notices first is chance: the answer says so, or none is waited for.
-    try:
-        answer = await stub.send_transaction_message(request(timeout_ms=60_000), timeout=0.1)
-        said = answer.error_message
-    except DeadlineExceeded as error:
-        said = error.description
-    assert said.startswith("Timeout: ")
-    await until(lambda: ended == len(participant.handled))
+    service = OrbitTransactionService(NODE)
+    service.set_default_handler(Participant(work), remembers=remembers)
+    async with Server([service]) as server, Channel("127.0.0.1", 1) as channel:
+        route_to(server._maker())
+        yield server, TransactionServiceStub(channel), runs
 
 
-@pytest.mark.parametrize(("timeout_ms", "timeout"), [(20_000, 50.0), (50_000, 20.0), (0, 20.0), (20_000, None)])
-async def test_the_earlier_of_the_two_time_limits_is_passed_on(
-    stub: TransactionServiceStub, participant: Participant, timeout_ms: int, timeout: float | None
+@pytest.mark.parametrize("remembers", [False, True])
+@virtual_time
+async def test_a_callers_time_limit_ends_only_its_wait_and_its_retry_joins_the_handler(remembers) -> None:
+    async with slow_service(10, remembers=remembers) as (_, stub, runs):
+        answer = await stub.send_transaction_message(request(timeout_ms=1000))
+        assert answer.error_message == "Timeout: commit for Account:a was not handled in time"
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(stub.send_transaction_message(request()), 1)
+        assert (await stub.broadcast_transaction_message(broadcast("Account:a", timeout_ms=1000))).failed_sends == 1
+        assert (await stub.send_transaction_message(request())).success
+        assert runs == ["done"]
+
+
+@virtual_time
+async def test_a_handler_is_cancelled_after_five_minutes_and_its_message_may_come_again() -> None:
+    async with slow_service(1000) as (_, stub, runs):
+        await stub.send_transaction_message(request(timeout_ms=1))
+        await asyncio.sleep(299)
+        assert runs == ["running"]
+        assert (await stub.send_transaction_message(request())).error_message.startswith("Timeout: ")
+        assert (await stub.send_transaction_message(request(), timeout=2000)).success
+        assert runs == ["cancelled", "done"]
+
+
+@pytest.mark.parametrize(
+    ("grace", "outcome", "seconds"), [(60, "done", 10), (3, "cancelled", 3), (None, "cancelled", 0)]
+)
+@virtual_time
+async def test_a_handler_without_a_caller_ends_with_the_server(grace, outcome, seconds) -> None:
+    async with slow_service(10) as (server, stub, runs):
+        await stub.send_transaction_message(request(timeout_ms=1))
+        if grace is None:
+            server.close()
+            await server.wait_closed()
+        else:
+            await server.drain(grace)
+        assert (runs, round(asyncio.get_running_loop().time())) == ([outcome], seconds)
+
+
+@pytest.mark.parametrize(
+    ("timeout_ms", "timeout", "limit"),
+    [(2_000_000, 5000, 2000), (5_000_000, 2000, 2000), (0, 20, 300), (20_000, None, 300)],
+)
+async def test_a_handlers_own_calls_have_its_time_and_not_that_of_an_attempt(
+    stub: TransactionServiceStub, participant: Participant, timeout_ms: int, timeout: float | None, limit: float
 ) -> None:
     await stub.send_transaction_message(request("a", timeout_ms=timeout_ms), timeout=timeout)
     await stub.broadcast_transaction_message(broadcast("Account:b", timeout_ms=timeout_ms), timeout=timeout)
     for deadline in participant.deadlines:
         assert deadline is not None
-        assert 0.0 < deadline.remaining() <= 20.0
+        assert limit - 200 < deadline.remaining() <= limit
     assert len(participant.deadlines) == 2
 
 
@@ -514,7 +525,7 @@ async def test_a_broadcast_tells_each_failed_target_and_hides_none(
     assert "1234" not in internal
 
 
-async def test_a_broadcasts_own_time_limit_ends_its_handling(
+async def test_a_broadcasts_own_time_limit_ends_its_wait(
     stub: TransactionServiceStub, participant: Participant
 ) -> None:
     participant.act = forever
