@@ -6,7 +6,7 @@ If the stream fails before, the task that notices it replaces the stream, and th
 - A *resend* follows if the peer did not process the stream. Every channel resends, and that counts as no attempt.
 - A *retry* follows if the call has `Attempts`, and they allow another one.
 
-A failed call stays failed: every later operation raises the same error.
+A failed call stays failed: every later operation raises the same error. `_calls/states.py` names its states.
 """
 
 from __future__ import annotations
@@ -19,12 +19,14 @@ from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, C
 from contextlib import AsyncExitStack, suppress
 from functools import cached_property
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from orbit_lite import _compat
 from orbit_lite.background import create_task
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import Executed, InternalError, OrbitError
+from orbit_lite.rpc.client._calls.attempts import Attempts
+from orbit_lite.rpc.client._calls.states import COMMITTED, RECEIVING, SENDING, SENT, TENTATIVE, UNSENT
 from orbit_lite.rpc.client._calls.stream import Caller, ClientStream
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.deadline import Deadline
@@ -35,9 +37,6 @@ from orbit_lite.rpc.wire.errors import Cancelled
 from orbit_lite.rpc.wire.framing import Framed, frame_message, framer
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
 from orbit_lite.rpc.wire.serialization import encoder
-
-if TYPE_CHECKING:
-    from orbit_lite.rpc.client._calls.attempts import Attempts
 
 __all__ = ["Caller", "ClientCall"]
 
@@ -81,8 +80,6 @@ class ClientCall(Generic[Q, R]):
     """
 
     _make_stream: Callable[..., ClientStream[R]] = ClientStream
-    _attempts: Attempts[Any] | None = None  # set by a channel that retries
-    _make_attempts: Callable[[Method, Deadline | None], Attempts[Any]] | None = None  # or this, until one has failed
     _kept_bytes = 0
     _resent = 0
     _direct: Stream | None = None  # takes the next message at once: no earlier message waits or is half sent
@@ -92,20 +89,30 @@ class ClientCall(Generic[Q, R]):
     _pause: asyncio.Timeout | None = None  # around the wait for the next stream
     _around: AsyncExitStack | None = None
 
-    def __init__(self, caller: Caller, method: Method, metadata: Metadata, deadline: Deadline | None) -> None:
+    def __init__(
+        self,
+        caller: Caller,
+        method: Method,
+        metadata: Metadata,
+        deadline: Deadline | None,
+        *,
+        _attempts: Attempts[Any] | None = None,
+        _make_attempts: Callable[[Method, Deadline | None], Attempts[Any]] | None = None,
+    ) -> None:
         self.method = method
+        self._attempts = _attempts  # of a channel that retries
+        self._make_attempts = _make_attempts  # makes them at the first failure instead, which most calls never have
         self._metadata = metadata  # without the changes of interceptors, which make them again for a retry
         self._stream = self._make_stream(caller, method, metadata, deadline)
-        self._kept: list[Framed] | None = []  # the requests that were sent; None once the call is committed
-        self._has_begun = False
-        self._has_sent_all = False
-        self._has_received = False
+        self._kept: list[Framed] = []  # the requests that were sent, until the call is committed
+        self._request = UNSENT
+        self._binding = TENTATIVE
 
     def take_over(self, stream: Stream, framed: Framed) -> None:
         """Continue a unary call whose request the channel has sent already."""
         self._stream.take_over(stream)
         self._kept = [framed]
-        self._has_begun = self._has_sent_all = True
+        self._request = SENT
 
     @property
     def metadata(self) -> Metadata:
@@ -175,7 +182,7 @@ class ClientCall(Generic[Q, R]):
         end: no message follows; for an empty request stream.
         """
         async with self._sending:
-            await self._send(b"", end=end and not self._has_begun)
+            await self._send(b"", end=end and self._request is UNSENT)
 
     async def send_message(self, message: Q, *, end: bool = False) -> None:
         """Send a message; wait if the peer's flow control requires it. end: this is the last message.
@@ -187,9 +194,9 @@ class ClientCall(Generic[Q, R]):
         tasks other than the call's own this also raises Cancelled, so that they stop.
         """
         framed = self._frame(message)
-        if not (self._has_begun or self.method.client_streaming) and self._stream.send_at_once(framed):
+        if self._request is UNSENT and not self.method.client_streaming and self._stream.send_at_once(framed):
             self._kept = [framed]
-            self._has_begun = self._has_sent_all = True
+            self._request = SENT
         elif end or asyncio.current_task() is not self._sender or not self._send_alone(framed):
             await self._send_in_turn(framed, end=end)
         elif self._stream.link.connection.outbox.is_paused:
@@ -220,7 +227,7 @@ class ClientCall(Generic[Q, R]):
         """End the request: no message follows. Does nothing if it has ended."""
         self._watch_sender()
         async with self._sending:
-            if self._has_sent_all:
+            if self._request is SENT:
                 return
             if not self.method.client_streaming:
                 raise InternalError("unary request without a message", method=self.method.path)
@@ -232,16 +239,16 @@ class ClientCall(Generic[Q, R]):
         if link is None or link.turns <= 0 or not link.send_now(framed, is_alone=True):
             return False
         link.turns -= 1
-        if self._kept is not None:
-            self._keep(self._kept, framed)
+        if self._binding is TENTATIVE:
+            self._keep(framed)
         return True
 
     def _send_with_next(self, framed: Framed, is_last: bool = False) -> bool:
         """Like `_send_alone`, but the message leaves with the next one. is_last: it leaves now, and needs no turn."""
         if self._direct is None or not self._direct.send_now(framed, is_last):
             return False
-        if self._kept is not None:
-            self._keep(self._kept, framed)
+        if self._binding is TENTATIVE:
+            self._keep(framed)
         return True
 
     def _send_now(self, message: Q) -> bool:
@@ -256,32 +263,34 @@ class ClientCall(Generic[Q, R]):
         """Send a message after those of other tasks, however long it has to wait."""
         self._watch_sender()
         async with self._sending:
-            if self._has_sent_all:
+            if self._request is SENT:
                 raise InternalError("message sent after the end of the request", method=self.method.path)
             await self._send(framed, end=end or not self.method.client_streaming)
 
     async def _send(self, framed: Framed, *, end: bool) -> None:
         """Do what `ClientStream.send` does, on as many streams as it takes. The caller holds `_sending`."""
-        self._has_begun = True
+        if self._request is UNSENT:
+            self._request = SENDING
         self._direct = None
         is_sent = await self._persist(lambda stream: stream.send(framed, end=end))
-        self._has_sent_all |= end
+        if end:
+            self._request = SENT
         if not is_sent:
             if asyncio.current_task() is not self._owner:
                 raise Cancelled("the server has ended the call", method=self.method.path)
             await asyncio.sleep(0)
             return
-        if framed and self._kept is not None:
-            self._keep(self._kept, framed)
+        if framed and self._binding is TENTATIVE:
+            self._keep(framed)
         if self.method.client_streaming:
             link = self._stream.link  # if it fails and is replaced, it refuses the next message
             if framed or end:
                 await link.drain()
-            self._direct = None if self._has_sent_all else link
+            self._direct = None if self._request is SENT else link
 
-    def _keep(self, kept: list[Framed], framed: Framed) -> None:
+    def _keep(self, framed: Framed) -> None:
         """Keep a request that was sent, or commit the call if its requests have become too large."""
-        kept.append(framed)
+        self._kept.append(framed)
         self._kept_bytes += len(framed)
         if self._kept_bytes > _KEPT_BYTES and self.method.client_streaming:
             self._commit()
@@ -297,7 +306,7 @@ class ClientCall(Generic[Q, R]):
 
     def _unsent(self, error: OrbitError) -> OrbitError:
         """Complete the error of a message that was not sent, though earlier ones may have been."""
-        if self._has_begun and self._kept != []:
+        if self._request is not UNSENT and (self._kept or self._is_committed):
             error.executed = Executed.MAYBE
         return self._stream.located(error)
 
@@ -316,7 +325,7 @@ class ClientCall(Generic[Q, R]):
         self._senders.discard(task)
         if task.cancelled() or (error := task.exception()) is None:
             return
-        if self._is_running() and not self._has_sent_all:
+        if self._is_running() and self._request is not SENT:
             failure = Cancelled(f"sending the request failed: {type(error).__name__}", executed=Executed.MAYBE)
             failure.__cause__ = error
             self._end_with(failure)
@@ -340,7 +349,7 @@ class ClientCall(Generic[Q, R]):
         A missing or a second unary reply raises Internal.
         """
         stream = self._stream
-        if self._has_received:
+        if self._binding is RECEIVING:
             return await stream.recv_message()
         reply: R | None = None
         if self.method.is_unary and stream.is_open and stream.failure is None:  # for speed: the usual case comes first
@@ -367,7 +376,7 @@ class ClientCall(Generic[Q, R]):
         return self
 
     def __anext__(self) -> Coroutine[Any, Any, R]:
-        return self._stream.__anext__() if self._has_received else self._recv_or_stop()
+        return self._stream.__anext__() if self._binding is RECEIVING else self._recv_or_stop()
 
     async def _recv_or_stop(self) -> R:
         message = await self.recv_message()
@@ -377,20 +386,31 @@ class ClientCall(Generic[Q, R]):
 
     def _note_received(self) -> None:
         """Commit the call, since the caller gets a part of the response."""
-        if self._attempts is not None and not self._has_received:
+        if self._attempts is not None and self._binding is not RECEIVING:
             self._attempts.succeeded()
-        self._has_received = True
-        self._kept = None
+        self._binding = RECEIVING
+        self._kept = []
 
     # ---------------------------------------------------------------- resends and retries
 
+    @property
+    def _is_committed(self) -> bool:
+        return self._binding is not TENTATIVE
+
+    @property
+    def _is_between_streams(self) -> bool:
+        """Whether the call's stream has failed, and a task waits to replace it."""
+        return self._pause is not None
+
     def _commit(self) -> None:
         """Keep the call on its present stream: no resend and no retry follows."""
-        self._kept = None
+        if self._binding is TENTATIVE:
+            self._binding = COMMITTED
+        self._kept = []
 
     async def _persist(self, operation: Callable[[ClientStream[R]], Awaitable[T]]) -> T:
         """Return the result of an operation on the call's stream, or on the streams that replace it."""
-        if not self._has_begun:
+        if self._request is UNSENT:
             self._stream.raise_if_failed()
             if not self.method.client_streaming:
                 raise InternalError("reply awaited before the request was sent", method=self.method.path)
@@ -412,9 +432,10 @@ class ClientCall(Generic[Q, R]):
         """Replace the stream that has failed, or raise the call's error."""
         if self._attempts is None and self._make_attempts is not None:
             self._attempts = self._make_attempts(self.method, failed.deadline)
-        is_committed = self._kept is None or (failed.has_reply and not self.method.is_unary)
+        if failed.has_reply and not self.method.is_unary:
+            self._commit()
         try:
-            if not is_committed:
+            if not self._is_committed:
                 async with asyncio.timeout(None) as self._pause:
                     if failed.refusal is not None and self._resent < RESENDS:
                         await self._resend(failed)
@@ -423,7 +444,7 @@ class ClientCall(Generic[Q, R]):
         except OrbitError as error:
             self._stream.failure = error
         except TimeoutError:
-            if self._kept is not None:  # otherwise `_end_with` has ended the pause
+            if not self._is_committed:  # otherwise `_end_with` has ended the pause
                 raise
         finally:
             self._pause = None
@@ -439,19 +460,20 @@ class ClientCall(Generic[Q, R]):
         failed.release()
         if self._resent > 1 and isinstance(failed.refusal, StreamReset):
             await asyncio.sleep(REFUSED.after(self._resent - 1, random.random()))
-        if self._kept is not None:
+        if not self._is_committed:
             self._replace_stream(failed.caller, failed.metadata, failed.deadline)
             self._start_replay()
 
     async def _retry(self, failed: ClientStream[R], attempts: Attempts[Any]) -> None:
         """End the failed attempt, and begin the next one if there is one.
 
-        The interceptors of a stream of requests stay entered: it may fail in another task than the one they run in.
+        Interceptors are left and entered again only by the task that has entered them, since they may hold its context
+        variables or its timeouts. Those of a stream of requests always stay entered: any of its tasks may retry.
         """
-        reenters = not self.method.client_streaming
+        reenters = not self.method.client_streaming and asyncio.current_task() is self._owner
 
         async def begin(channel: Any) -> None:
-            if self._kept is None:
+            if self._is_committed:
                 return
             deadline = attempts.attempt_deadline
             metadata = attempts.numbered(self._metadata if reenters else failed.metadata)
@@ -473,7 +495,7 @@ class ClientCall(Generic[Q, R]):
     def _replace_stream(self, caller: Caller, metadata: Metadata, deadline: Deadline | None) -> None:
         self._stream.forget_failure()
         self._stream = self._make_stream(caller, self.method, metadata, deadline)
-        self._stream.backlog = deque(self._kept or ())
+        self._stream.backlog = deque(self._kept)
 
     def _start_replay(self) -> None:
         """Send the kept requests in a task, since the server may take them only while the caller reads its replies."""
@@ -482,7 +504,7 @@ class ClientCall(Generic[Q, R]):
         async def replay() -> None:
             async with self._sending:
                 with suppress(OrbitError):  # the stream keeps its failure for the caller
-                    await stream.catch_up(end=self._has_sent_all)
+                    await stream.catch_up(end=self._request is SENT)
 
         if self._replayer is not None:
             self._replayer.cancel()
@@ -497,7 +519,8 @@ class ClientCall(Generic[Q, R]):
         self._commit()
 
     def _is_running(self) -> bool:
-        return self._pause is not None or (self._stream.outcome is None and self._stream.failure is None)
+        stream_has_ended = self._stream.outcome is not None or self._stream.failure is not None
+        return self._is_between_streams or not stream_has_ended
 
     def _end_with(self, failure: OrbitError) -> None:
         """End the call from this side, also between two attempts."""
@@ -510,7 +533,7 @@ class ClientCall(Generic[Q, R]):
     async def __aenter__(self) -> ClientCall[Q, R]:
         self._owner = asyncio.current_task()
         target = self._stream.caller.target
-        if (target.interceptors or target.tracing is not None) and not self._has_begun:  # see `take_over`
+        if (target.interceptors or target.tracing is not None) and self._request is UNSENT:  # see `take_over`
             await self._enter_interceptors()
         return self
 
@@ -564,17 +587,19 @@ class ClientCall(Generic[Q, R]):
             stream.report(error)
             if self._replayer is not None:
                 self._replayer.cancel()
-            if self._pause is not None or not stream.is_open:  # another task must not open a stream now
+            if not stream.is_open or self._is_between_streams:  # another task must not open a stream now
                 self._end_with(Cancelled("the call is over"))
             stream.release()
+            if self._binding is TENTATIVE:
+                self._commit()
             # Break the cycles: an error's traceback refers to this call, and a failed task to its error.
-            self._kept = self._owner = self._sender = self._replayer = None
+            self._owner = self._sender = self._replayer = None
             if stream.failure is not None:
                 stream.forget_failure()
 
     def _is_about_to_end(self) -> bool:
         """Return whether only the status is missing, so that waiting for it is worthwhile."""
-        if self._stream.failure is not None or not self._has_sent_all:
+        if self._stream.failure is not None or self._request is not SENT:
             return False
         return not self.method.server_streaming or self._stream.is_answered
 

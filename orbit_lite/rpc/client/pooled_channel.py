@@ -88,11 +88,9 @@ class PooledChannel(CallMethods):
         if self._retry and (not method.is_unary or method.path in self._endpoint.policy.config.idempotent_methods):
             attempts = self._attempts_of(method, deadline)
             deadline = attempts.attempt_deadline
-        call: ClientCall[Any, Any] = ClientCall(self._caller_of(method, deadline), method, metadata, deadline)
-        if self._retry:
-            call._attempts = attempts
-            call._make_attempts = self._attempts_of
-        return call
+        caller = self._caller_of(method, deadline)
+        make_attempts = self._attempts_of if self._retry else None
+        return ClientCall(caller, method, metadata, deadline, _attempts=attempts, _make_attempts=make_attempts)
 
     def _attempts_of(self, method: Method, deadline: Deadline | None) -> PoolAttempts:
         """Return the attempts of a call, of which the first has begun on this channel."""

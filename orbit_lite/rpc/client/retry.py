@@ -223,15 +223,16 @@ class Retries:
                 was_limited=self._was_limited,
             )
         wait = self._by_rule(rule, error, draw)
-        return wait if 0.0 <= wait < remaining and not is_committed else None
+        return wait if wait is not None and wait < remaining and not is_committed else None
 
-    def _by_rule(self, rule: Retry, error: OrbitError, draw: float) -> float:
-        """Return the delay; negative = no retry."""
+    def _by_rule(self, rule: Retry, error: OrbitError, draw: float) -> float | None:
+        """Return the delay, or None if no retry follows."""
         pushback, is_listed = pushback_of(error), error.code in rule.codes and not is_hopeless(error)
-        if is_listed or (pushback is not None and pushback < 0.0):
+        is_forbidden = pushback is not None and pushback < 0.0
+        if is_listed or is_forbidden:
             self._budget.failed()
-        if not is_listed or self._failures >= rule.attempts or not self._budget.allows:
-            return -1.0
+        if not is_listed or is_forbidden or self._failures >= rule.attempts or not self._budget.allows:
+            return None
         self._backoffs = self._backoffs + 1 if pushback is None else 0
         return rule.backoff.after(self._backoffs, draw) if pushback is None else pushback
 

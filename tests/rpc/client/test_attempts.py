@@ -3,6 +3,7 @@
 import asyncio
 import json
 from contextlib import asynccontextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from itertools import product
 
@@ -278,6 +279,31 @@ async def test_the_error_that_an_interceptor_raises_decides_about_the_retry(tabl
         assert outcome == ["reply"], cell
 
 
+@pytest.mark.parametrize("kind", Cardinality)
+@pytest.mark.parametrize("name", RETRYING)
+async def test_an_interceptor_is_left_in_its_own_context_though_another_task_retries(flaky, name, kind):
+    variable = ContextVar("variable", default="outside")
+
+    @asynccontextmanager
+    async def scope(call):
+        token = variable.set("inside")
+        call.metadata = {"user": "ada"}
+        try:
+            yield
+        finally:
+            variable.reset(token)
+
+    server = await flaky("unavailable")
+    async with (
+        channel_to(server.url, name, interceptors=[scope]) as channel,
+        channel.request(PATH, kind, StringValue, StringValue) as call,
+    ):
+        await call.send_message(StringValue(), end=True)
+        assert await asyncio.create_task(call.recv_message()) == StringValue("reply")
+    assert variable.get() == "outside"
+    assert [dict(head)["user"] for head in server.heads] == ["ada", "ada"]
+
+
 @pytest.mark.parametrize("failure", RULES)
 @pytest.mark.parametrize("has_policy", [False, True])
 async def test_the_drop_in_for_grpcio_retries_every_kind_of_call_as_its_policy_says(flaky, has_policy, failure):
@@ -316,6 +342,19 @@ async def test_a_call_keeps_its_members_through_a_retry(flaky, name, kind):
     assert [dict(head)["user"] for head in server.heads] == ["ada", "ada"]
     assert 400 < call.deadline.remaining() <= 600
     assert server.url.endswith(f":{call.peer.port}")
+
+
+@pytest.mark.parametrize("name", RETRYING)
+async def test_a_stream_is_not_retried_once_a_reply_has_arrived_even_if_nobody_reads_it(flaky, name):
+    server = await flaky("after a reply")
+    async with (
+        channel_to(server.url, name) as channel,
+        channel.request(PATH, Cardinality.UNARY_STREAM, StringValue, StringValue) as call,
+    ):
+        await call.send_message(StringValue())
+        with pytest.raises(Unavailable):
+            await call.recv_trailing_metadata()
+    assert len(server.heads) == 1
 
 
 @pytest.mark.parametrize("name", RETRYING)

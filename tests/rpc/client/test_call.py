@@ -304,7 +304,7 @@ async def test_a_request_that_the_server_did_not_process_is_resent_whatever_its_
         message = StringValue("x" * size)
         await call.send_message(message)
         assert await call.recv_message() == StringValue("x")
-        assert call._kept is None, "once an answer has begun, the request is never sent again"
+        assert call._is_committed, "once an answer has begun, the request is never sent again"
     assert received == [0, 5 + len(bytes(message))]
 
 

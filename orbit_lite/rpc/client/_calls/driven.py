@@ -24,9 +24,8 @@ class DrivenCall(ClientCall[bytes, bytes]):
     def __init__(self, attempts: Attempts[Any], channel: PooledChannel, method: Method, metadata: Metadata) -> None:
         deadline = attempts.attempt_deadline
         self._first_caller = channel._caller_of(method, deadline)
-        super().__init__(self._first_caller, method, attempts.numbered(metadata), deadline)
-        if not method.is_unary:
-            self._attempts = attempts
+        own_attempts = None if method.is_unary else attempts
+        super().__init__(self._first_caller, method, attempts.numbered(metadata), deadline, _attempts=own_attempts)
 
     def take_over_exchange(self, exchange: Exchange, framed: Framed) -> None:
         """Continue a unary call that the channel's `open_at_once` has sent."""
@@ -58,7 +57,7 @@ class DrivenCall(ClientCall[bytes, bytes]):
     @property
     def is_answered(self) -> bool:
         """Whether the whole response has arrived, and no other attempt will follow."""
-        return self._stream.is_answered and (self._kept is None or not self.is_head_only)
+        return self._stream.is_answered and (self._is_committed or not self.is_head_only)
 
     @property
     def has_ended(self) -> bool:

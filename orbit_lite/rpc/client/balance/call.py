@@ -47,7 +47,7 @@ class BalancedCall(ClientCall[Q, R]):
     """A call that gets its first endpoint when its block begins."""
 
     def __init__(self, caller: NoEndpoint, method: Method, metadata: Metadata, course: Course) -> None:
-        super().__init__(caller, method, metadata, course.attempt_deadline)
+        super().__init__(caller, method, metadata, course.attempt_deadline, _attempts=course)
         self._course = course
 
     async def __aenter__(self) -> ClientCall[Q, R]:
@@ -59,7 +59,6 @@ class BalancedCall(ClientCall[Q, R]):
                 raise
             self._end_with(error)  # sending the request raises it
             return self
-        self._attempts = course
         self.deadline = course.attempt_deadline
         self._stream.caller = channel._caller_of(self.method, self.deadline)
         return await super().__aenter__()

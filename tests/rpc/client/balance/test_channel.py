@@ -14,7 +14,16 @@ from typing import Any
 import pytest
 from grpclib.const import Cardinality, Handler
 
-from orbit_lite.errors import BreakerOpen, ConnectError, Executed, LoadShed, OrbitError, ParseError
+from orbit_lite.errors import (
+    BreakerOpen,
+    ConnectError,
+    DrainingError,
+    Executed,
+    InternalError,
+    LoadShed,
+    OrbitError,
+    ParseError,
+)
 from orbit_lite.rpc import (
     Address,
     BalancedChannel,
@@ -36,6 +45,7 @@ from orbit_lite.rpc.client.balance.resolve import locality_of
 from orbit_lite.rpc.wire.overload import shed_reply
 from orbit_lite.services import GrpcHealthService, HealthState
 from orbit_lite.services.health import ServingStatus
+from orbit_lite.testing.clock import virtual_time
 
 PATH = "/test.Who/UNARY_UNARY"
 NOBODY = "127.0.0.1:1"
@@ -126,6 +136,39 @@ async def test_no_call_waits_out_the_dial_of_a_silent_endpoint(start: Any, monke
         urls = [f"127.0.0.1:{silent.getsockname()[1]}", (await start("a")).url]
         async with ConnectionPool(TransportConfig(connect_timeout=3600)) as pool:
             assert await who(BalancedChannel(urls, pool=pool), 3) == "aaa"
+
+
+@pytest.mark.idle_time
+async def test_an_ejected_endpoint_is_taken_back_when_it_answers_its_probe(start: Any) -> None:
+    a, b = await start("a"), await start("b")
+    a.error = DrainingError("later")
+    breaker = BreakerConfig(open_time=0.2, max_open_time=3600, recovery_time=0)
+    async with ConnectionPool(breaker=breaker, retry=IDEMPOTENT) as pool:
+        channel = BalancedChannel([a.url, b.url], policy="round_robin", pool=pool)
+        assert await who(channel, 2) == "bb"
+        a.error = None
+        while await who(channel) != "a":  # noqa: ASYNC110
+            await asyncio.sleep(0.02)
+        assert await who(channel, 6) == "bababa"
+
+
+@virtual_time
+async def test_an_endpoint_that_fails_is_dialled_with_pauses_though_the_pool_makes_none() -> None:
+    loop = asyncio.get_running_loop()
+    dials = []
+
+    async def refuse(*_: object) -> None:
+        dials.append(loop.time())
+        await asyncio.sleep(0.001)
+        raise ConnectionRefusedError
+
+    loop.create_connection = refuse
+    async with ConnectionPool(pool=PoolConfig(redial_initial=0, redial_max=0)) as pool:
+        channel = BalancedChannel(NOBODY, pool=pool, service_config=for_all(waitForReady=True))
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(who(channel), 1)
+    assert dials[0] == 0
+    assert 2 <= len(dials) <= 20
 
 
 async def test_an_endpoint_that_is_back_gets_calls_again(start: Any) -> None:
@@ -399,6 +442,20 @@ async def test_a_hedge_answers_for_a_stuck_endpoint_and_cancels_it(start: Any, a
     async with BalancedChannel([a.url, b.url], **options) as channel:
         assert await ask(channel) == "b"
         await until(lambda: not a.server.in_flight)
+
+
+async def test_a_second_message_does_not_start_a_hedged_call_again(start: Any) -> None:
+    a = await start("a")
+    config = for_all(hedgingPolicy={"maxAttempts": 2, "hedgingDelay": "600s"})
+    async with (
+        BalancedChannel(a.url, service_config=config) as channel,
+        channel.request(PATH, Cardinality.UNARY_UNARY, bytes, bytes) as call,
+    ):
+        await call.send_message(b"?")
+        with pytest.raises(InternalError, match="second message"):
+            await call.send_message(b"?")
+        assert await call.recv_message() == b"a"
+    assert a.calls == 1
 
 
 async def test_a_hedged_call_fails_when_all_attempts_have(start: Any) -> None:
