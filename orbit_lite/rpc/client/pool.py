@@ -1,7 +1,7 @@
 """ConnectionPool: several connections to each of several endpoints, statistics, and calls with retry.
 
 `assignment` decides which connection a call takes, and `pool_endpoint` carries this out for one endpoint. This module
-knows all endpoints.
+knows all endpoints. It forgets those that nobody uses, until a channel that still exists makes its next call.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import dataclass, replace
+from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Self, TypeVar, cast
-from weakref import WeakSet
+from weakref import WeakSet, WeakValueDictionary
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
@@ -103,6 +104,9 @@ class ConnectionPool:
         self._interceptors = tuple(interceptors)
         self.tracing = tracing
         self._endpoints: dict[str, PoolEndpoint] = {}
+        self._forgotten: WeakValueDictionary[str, PoolEndpoint] = WeakValueDictionary()  # channels may hold them
+        self._forgotten_requests = self._forgotten_errors = 0  # so that the totals do not fall
+        self._swept_at = monotonic()
         self._reserved: WeakSet[Channel] = WeakSet()  # the connection of a channel in use keeps it here
         self._cleaner: asyncio.Task[None] | None = None
         self._unwanted: set[PoolEndpoint] = set()
@@ -216,10 +220,14 @@ class ConnectionPool:
 
     def hold(self, endpoint: Endpoint) -> PoolEndpoint:
         """Return the state of an endpoint, for a balancer to observe. Raises ConnectError if the pool is closed."""
+        if (forgotten := self._forgotten.get(endpoint.url)) is not None:
+            self._recall(forgotten)
         known = self._endpoints.get(endpoint.url)
         if known is None:
             if self.is_closed:
                 raise ConnectError("the pool is closed", peer=endpoint.url, retryable=False)
+            if monotonic() - self._swept_at >= self.pool_config.cleanup_interval:  # no background task does it
+                self._forget_unused(self.pool_config.max_idle)
             known = self._endpoints[endpoint.url] = PoolEndpoint(
                 endpoint,
                 self.config,
@@ -230,10 +238,29 @@ class ConnectionPool:
                 interceptors=self._interceptors,
                 tracing=self.tracing,
             )
+            known.on_wanted = self._recall
             known.dialer.load = self._load
             known.target._set_metadata(self._metadata_for(endpoint, True))
             known.dialer.on_quiet = lambda: self._on_quiet(endpoint.url)
         return known
+
+    def _forget_unused(self, max_idle: float) -> None:
+        self._swept_at = monotonic()
+        for url, known in list(self._endpoints.items()):
+            if known.is_unused(max_idle):
+                self._forgotten[url] = self._endpoints.pop(url)
+                self._forgotten_requests += known.stats.requests
+                self._forgotten_errors += known.stats.errors
+
+    def _recall(self, known: PoolEndpoint) -> None:
+        """Know an endpoint again if it was forgotten."""
+        url = known.endpoint.url
+        if url not in self._endpoints and self._forgotten.pop(url, None) is known:
+            self._endpoints[url] = known
+            self._forgotten_requests -= known.stats.requests
+            self._forgotten_errors -= known.stats.errors
+            known.last_used = monotonic()
+            known.target._set_metadata(self._metadata_for(known.endpoint, True))
 
     def let_go(self, known: PoolEndpoint) -> None:
         """Close and forget an endpoint after its running calls, unless somebody else uses it."""
@@ -297,8 +324,8 @@ class ConnectionPool:
         latencies = [known.latency * 1000 for known in self._endpoints.values() if known.latency is not None]
         return PoolStats(
             total_connections=sum(endpoint.connections for endpoint in endpoints),
-            total_requests=sum(endpoint.requests for endpoint in endpoints),
-            total_errors=sum(endpoint.errors for endpoint in endpoints),
+            total_requests=self._forgotten_requests + sum(endpoint.requests for endpoint in endpoints),
+            total_errors=self._forgotten_errors + sum(endpoint.errors for endpoint in endpoints),
             average_latency_ms=sum(latencies) / len(latencies) if latencies else 0.0,
             endpoints=endpoints,
         )
@@ -320,11 +347,15 @@ class ConnectionPool:
     async def cleanup_idle_connections(self, max_idle: float | None = None) -> None:
         """Close the connections that are idle or too old. A connection's running calls finish first.
 
+        An idle endpoint that already has no connection is forgotten, with its statistics. Its channels keep working.
+
         Args:
             max_idle: seconds without a call after which a connection counts as idle. None takes the configured value.
         """
+        max_idle = self.pool_config.max_idle if max_idle is None else max_idle
+        self._forget_unused(max_idle)
         for known in self._endpoints.values():
-            known.retire(self.pool_config.max_idle if max_idle is None else max_idle)
+            known.retire(max_idle)
 
     def start_background_tasks(self) -> None:
         """Clean up every `cleanup_interval` seconds until `close`. Further calls do nothing."""
@@ -352,7 +383,7 @@ class ConnectionPool:
         reserved = list(self._reserved)
         for channel in reserved:
             channel.close()
-        waits = [known.close() for known in {*self._endpoints.values(), *self._unwanted}]
+        waits = [known.close() for known in {*self._endpoints.values(), *self._forgotten.values(), *self._unwanted}]
         waits += [channel.wait_closed() for channel in reserved]
         await (waits[0] if len(waits) == 1 else asyncio.gather(*waits))  # a task takes three turns of the loop
 

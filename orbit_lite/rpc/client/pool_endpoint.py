@@ -62,7 +62,7 @@ class ConnectionStats:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointStats:
-    """Statistics of one endpoint. connections, open_streams: now. The others: since the pool was created."""
+    """Statistics of one endpoint. connections, open_streams: now. The others: since the pool knows it."""
 
     endpoint: str
     connections: int = 0
@@ -125,6 +125,10 @@ class PoolEndpoint:
         self.is_optional = False
         #: Called after each dial that succeeds.
         self.on_connected: Callable[[], object] = lambda: None
+        #: Called when a call needs a connection and finds none at once.
+        self.on_wanted: Callable[[PoolEndpoint], object] = lambda _: None
+        #: When the last call ended or asked for a connection, in monotonic seconds.
+        self.last_used = monotonic()
         self.policy = policy
         self._budget = RetryBudget(policy.config)
         self.assignment: Assignment = Assignment(pool_config, config.max_connections_per_endpoint)
@@ -168,7 +172,8 @@ class PoolEndpoint:
         """
         if self._is_closed:
             raise self._closed_error()
-        now = monotonic()
+        self.on_wanted(self)
+        now = self.last_used = monotonic()
         patience = self.config.connect_timeout
         if deadline is not None:
             patience = min(patience, deadline.remaining(now))
@@ -217,7 +222,7 @@ class PoolEndpoint:
 
     def ended(self, slot: Slot | None, status: Status | None, started: float, stats: MethodStats | None) -> None:
         """Give back a call's connection, and count it; see `Caller.call_ended`. stats: None for streams."""
-        now = monotonic()
+        now = self.last_used = monotonic()
         if slot is not None:
             slot.requests += 1
             if self.assignment.ended(slot, now):
@@ -297,6 +302,12 @@ class PoolEndpoint:
             settle([self._line[waiter]], failure)
 
     # ------------------------------------------------------------ upkeep
+
+    def is_unused(self, max_idle: float) -> bool:
+        """Return whether it has no connection, dial, call or balancer, and had no call for `max_idle` seconds."""
+        has_connections = self.assignment.open_connections or self.dialer.connections  # those that close, too
+        is_busy = has_connections or self.assignment.dials or self.open_calls or self.observers
+        return not is_busy and monotonic() - self.last_used >= max_idle
 
     def retire(self, max_idle: float) -> None:
         """Close connections that are idle for `max_idle` seconds or too old, after their calls have ended."""

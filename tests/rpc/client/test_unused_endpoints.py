@@ -1,0 +1,71 @@
+"""A pool forgets the endpoints that nobody uses, and their channels keep working."""
+
+import asyncio
+import gc
+import weakref
+
+import pytest
+
+from orbit_lite.errors import ConnectError, OrbitError
+from orbit_lite.rpc import BalancedChannel, ConnectionPool, PoolConfig
+from orbit_lite.testing.clock import virtual_time
+from tests.rpc.test_slow_streams import URL, get, request, serving
+
+
+def known(pool):
+    return [endpoint.endpoint for endpoint in pool.stats.endpoints]
+
+
+async def clean(pool):
+    for _ in range(2):  # the first closes the connections
+        await pool.cleanup_idle_connections(0)
+        await asyncio.sleep(1)
+
+
+@virtual_time
+async def test_an_unused_endpoint_is_freed_and_stays_in_the_totals():
+    async with serving() as server, ConnectionPool() as pool:
+        await get(pool.channel(URL))
+        with pytest.raises(OrbitError):
+            await pool.channel(URL).unary_unary("/test.Rows/Missing", b"", bytes)
+        endpoint = weakref.ref(pool._endpoints[URL])
+        await clean(pool)
+        assert (known(pool), list(pool.samples())) == ([], [])
+        assert (pool.stats.total_requests, pool.stats.total_errors) == (2, 1)
+        server.clients.clear()
+        gc.collect()
+        assert endpoint() is None
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@virtual_time
+async def test_a_call_brings_a_forgotten_endpoint_back(is_new):
+    async with serving(), ConnectionPool() as pool:
+        await get(channel := pool.channel(URL))
+        await clean(pool)
+        await get(pool.channel(URL) if is_new else channel)
+        await get(channel)
+        assert (known(pool), pool.stats.total_requests, pool.stats.total_connections) == ([URL], 3, 1)
+        await clean(pool)
+    with pytest.raises(ConnectError, match="the pool is closed"):
+        await get(channel)
+
+
+@virtual_time
+async def test_an_endpoint_stays_while_it_is_new_or_has_a_call_or_a_balancer():
+    async with serving(), ConnectionPool() as pool, request(pool.channel(URL), "Up") as call:
+        await pool.cleanup_idle_connections()
+        assert known(pool) == [URL]
+        await call.send_request()
+        await get(BalancedChannel("http://127.0.0.1:2", pool=pool))
+        await clean(pool)
+        assert len(known(pool)) == 2
+
+
+async def test_a_pool_without_background_tasks_forgets_as_it_meets_new_endpoints():
+    pool = ConnectionPool(pool=PoolConfig(max_idle=0.001, cleanup_interval=0.001))
+    pool.channel("http://127.0.0.1:2")
+    await asyncio.sleep(0.05)
+    pool.channel(URL)
+    assert known(pool) == [URL]
+    await pool.close()
