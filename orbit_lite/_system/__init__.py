@@ -16,9 +16,11 @@ from orbit_lite.errors import ConfigurationError
 
 __all__ = [
     "IS_WINDOWS",
-    "KEEPALIVE_OPTIONS",
     "PATIENCE",
+    "PROBE_IDLE_OPTION",
+    "PROBE_INTERVAL_OPTION",
     "USER_TIMEOUT_OPTION",
+    "count_resent",
     "forgive_resets",
     "in_forked_child",
     "need_posix",
@@ -30,11 +32,19 @@ IS_WINDOWS: Final = sys.platform == "win32"
 #: Seconds after which a waiting thread checks again. Only Windows needs it, where Ctrl-C does not interrupt a lock.
 PATIENCE: Final = 0.2 if IS_WINDOWS else None
 #: The TCP options for the seconds before the first probe, which macOS calls TCP_KEEPALIVE, and between two probes.
-KEEPALIVE_OPTIONS: Final[list[int]] = [
-    getattr(socket, name) for name in ("TCP_KEEPIDLE", "TCP_KEEPALIVE", "TCP_KEEPINTVL") if hasattr(socket, name)
-]
+PROBE_IDLE_OPTION: Final[int | None] = getattr(socket, "TCP_KEEPIDLE", getattr(socket, "TCP_KEEPALIVE", None))
+PROBE_INTERVAL_OPTION: Final[int | None] = getattr(socket, "TCP_KEEPINTVL", None)
 #: The TCP option for the milliseconds after which Linux gives up a peer that acknowledges nothing.
 USER_TIMEOUT_OPTION: Final[int | None] = getattr(socket, "TCP_USER_TIMEOUT", None)
+
+
+def count_resent(connection: socket.socket) -> int | None:
+    """Return how many packets of a TCP connection the system has sent again, or None if it does not tell."""
+    count = b""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            count = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)[100:]  # tcpi_total_retrans
+    return int.from_bytes(count, sys.byteorder) if count else None
 
 
 def in_forked_child(reset: Callable[[], object]) -> None:

@@ -20,6 +20,7 @@ __all__ = ["Budgets"]
 _WASTE_RATIO = 8
 _WASTE = 1 << 20
 _WASTE_RATE = 64
+_HARMLESS = _WASTE_RATIO * _WASTE
 #: Useful bytes for each DATA frame that we send. The peer answers it with two WINDOW_UPDATEs and a PING; /
 #: _WASTE_RATIO.
 _USEFUL_PER_FRAME = 6
@@ -81,7 +82,7 @@ class Budgets:
         self._began = now
         cancels = config.max_concurrent_streams if isinstance(config.reset_burst, DefaultLimit) else 0
         self._resets = _Bucket(max(config.reset_burst, cancels), config.reset_rate)
-        self._faults = _Bucket(config.reset_burst, config.fault_rate)
+        self._faults: _Bucket | None = None  # most connections have none
         self._settings = _Bucket(config.settings_burst, _SETTINGS_RATE)
         self._strikes = 0
         self._last_ping: float | None = None
@@ -95,7 +96,7 @@ class Budgets:
         #: A8).
         self.frames_sent = 0
         #: While `received` is not above this, there is no need to call `waste`.
-        self.harmless = _WASTE_RATIO * _WASTE
+        self.harmless = _HARMLESS
         #: Bytes of DATA that the peer was still allowed to send on streams when they were reset.
         self.in_flight = 0
         self.received = 0
@@ -107,7 +108,8 @@ class Budgets:
         frames, self.frames_sent = self.frames_sent, 0
         if finished:
             self._resets.give(_RESETS_PER_STREAM * finished)
-            self._faults.give(_FAULTS_PER_STREAM * finished)
+            if self._faults is not None:
+                self._faults.give(_FAULTS_PER_STREAM * finished)
             self.refused = max(0, self.refused - finished)
         if frames or finished:  # an error is an answer without DATA
             if self._updates < _MOST_UPDATES:
@@ -125,6 +127,7 @@ class Budgets:
     def fault(self, now: float) -> None:
         """Charge a stream that we had to reset because the peer broke a rule on it."""
         self._settle()
+        self._faults = self._faults or _Bucket(self._config.reset_burst, self._config.fault_rate)
         if not self._faults.take(now):
             raise _calm("streams break the protocol again and again", b"too_many_resets")
 

@@ -20,10 +20,10 @@ from orbit_lite.http2.errors import ConnectionFault, ErrorCode, LocalProtocolErr
 from orbit_lite.http2.fields import Fields, HeaderEncoder, HeaderMemory, ReadyBlock
 from orbit_lite.http2.frames import END_HEADERS, END_STREAM, HEAD
 from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
-from orbit_lite.http2.lending import Lending, first_window
+from orbit_lite.http2.lending import Lending, Reserve, first_window
 from orbit_lite.http2.settings import LARGEST_WINDOW, PeerSettings
 from orbit_lite.http2.streams import CLOSED, Stream
-from orbit_lite.http2.windows import PROBE, BandwidthProbe
+from orbit_lite.http2.windows import BandwidthProbe
 
 __all__ = ["LAST_STREAM_ID", "Connection"]
 
@@ -74,11 +74,13 @@ class Connection:
         "peer",
         "probe",
         "receive_window",
+        "reserve",
         "reset_ids",
         "send_window",
         "settings_sent",
         "stream_window",
         "streams",
+        "unanswered_since",
         "unreturned",
     )
 
@@ -102,6 +104,10 @@ class Connection:
         self.send_window = DEFAULT_WINDOW
         #: Output that waits to be sent. Read only: `take_output` removes it.
         self.out = bytearray()
+        #: Bounds the stretched windows of several connections, if a user sets it before the first stream.
+        self.reserve: Reserve | None = None
+        #: A user may note here when it sent something. A WINDOW_UPDATE clears it, since it shows that the peer reads.
+        self.unanswered_since: float | None = None
 
         #: When the last bytes arrived.
         self.now = now
@@ -387,11 +393,12 @@ class Connection:
             del ids[next(iter(ids))]
 
     def release(self, stream_id: int) -> bool:
-        """Free the place of the peer's stream, since the work on it has ended. Call this once for each.
+        """Free a stream's loans, and its place on a server, since the work on it has ended. Call this once.
 
         Return whether other streams got its window, so that there is output.
         """
-        self.held -= 1
+        if not self.is_client:
+            self.held -= 1
         if self._lending is None:
             return False
         self._lending.end(stream_id)
@@ -403,10 +410,11 @@ class Connection:
         self.took(size)
 
     def credit(self, stream: Stream, size: int) -> None:
-        """Return `size` bytes to the stream's window after `took`, for a reader that borrows nothing."""
+        """Return `size` bytes to the stream's window after `took`, for a reader that holds no message back."""
         if stream.can_receive:
             stream.unreturned += size
             if stream.unreturned * 2 >= (DEFAULT_WINDOW if self._is_sparing else self.stream_window):
+                self._stretch(stream)
                 self._widen(stream, stream.unreturned)
 
     def spare(self, is_sparing: bool) -> None:
@@ -434,21 +442,36 @@ class Connection:
 
     def reopen(self, stream: Stream, size: int) -> None:
         """Return `size` bytes to the stream's window after `took`, since their messages are complete."""
-        lending, window, probe = self._lending, self.stream_window, self.probe
-        if probe is not None and probe.received(size, self.now):
-            self.ping(PROBE)
-        if lending is not None:
-            size -= lending.repay(stream.id)
+        if self._lending is not None:
+            size -= self._lending.repay(stream.id)
             self._lend()
         stream.unreturned += size
-        if stream.unreturned * 2 >= window and stream.can_receive:
-            if self._wished_window > window:
-                lending = self._lending = lending or Lending(self.config.request_budget)
-                stream.unreturned += lending.stretch(stream.id, self._wished_window - window, self._unlendable())
+        if stream.unreturned * 2 >= self.stream_window and stream.can_receive:
+            self._stretch(stream)
             self._widen(stream, stream.unreturned)
 
-    def expect(self, stream: Stream, size: int) -> None:
-        """Let the peer send the `size` bytes that the stream's current message lacks, now or when its turn comes."""
+    def _stretch(self, stream: Stream) -> None:
+        """Change what a stream is about to return, so that its window comes nearer to what the link needs."""
+        wish = 0 if self._is_sparing else self._needed_window() - self.stream_window
+        if wish > 0 or self._lending is not None:
+            lending = self._lending = self._lending or Lending(self.config.request_budget, self.reserve)
+            stream.unreturned += lending.stretch(stream.id, wish, self._unlendable(), max(0, stream.unreturned))
+
+    def _needed_window(self) -> int:
+        """Return the window that a stream needs to fill the link."""
+        if self.probe is not None:
+            self._wished_window = max(self._wished_window, self.probe.needed)
+        return self._wished_window
+
+    def expect(self, stream: Stream, size: int, *, more_follow: bool = False) -> None:
+        """Let the peer send the `size` bytes that the stream's current message lacks, now or when its turn comes.
+
+        more_follow: further messages may follow, which should not have to wait for the end of this one.
+        """
+        has_loan = self._lending is not None and self._lending.has_loan(stream.id)
+        if more_follow and stream.can_receive and (size > stream.receive_window or has_loan):
+            self._stretch(stream)
+            self._widen(stream, stream.unreturned)
         short = size - stream.receive_window
         if short <= 0 or not stream.can_receive:
             return
@@ -457,7 +480,7 @@ class Connection:
             self._widen(stream, stream.unreturned)
         short = min(short, LARGEST_WINDOW - stream.receive_window)
         if short > 0:
-            lending = self._lending = self._lending or Lending(self.config.request_budget)
+            lending = self._lending = self._lending or Lending(self.config.request_budget, self.reserve)
             if lending.ask(stream.id, short, self._unlendable()):
                 self._widen(stream, short, lent=True)
 
@@ -479,6 +502,10 @@ class Connection:
         return served
 
     def _widen(self, stream: Stream, size: int, *, lent: bool = False) -> None:
+        if size <= 0:
+            return
+        if self._lending is not None and self._lending.lent and self.probe is not None:
+            self._widen_connection(2 * min(self._needed_window(), self.stream_window + self._lending.lent))
         self.out += wire.window_update_frame(stream.id, size)
         stream.receive_window += size
         if not lent:
@@ -524,15 +551,18 @@ class Connection:
 
         With a request_budget only the windows of streams that are read grow, in `reopen`.
         """
-        change = window - self._wished_window
-        self._wished_window = window
+        change = window - self.stream_window
+        self._wished_window = max(self._wished_window, window)
         if self.config.request_budget is None:
             self.stream_window = window
             if not self._is_sparing:
                 self.out += wire.settings_frame([(names.INITIAL_WINDOW_SIZE, window)])
             for stream in filter(None, self.streams.values()):
                 stream.receive_window += change
-        whole = max(self.connection_window, min(4 * window, 2 * self.config.largest_window, LARGEST_WINDOW))
+        self._widen_connection(4 * window)
+
+    def _widen_connection(self, window: int) -> None:
+        whole = min(window, 2 * self.config.largest_window, LARGEST_WINDOW)
         if whole > self.connection_window:
             self.out += wire.window_update_frame(0, whole - self.connection_window)
             self.receive_window += whole - self.connection_window

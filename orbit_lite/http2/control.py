@@ -59,6 +59,8 @@ def _read_settings(h2: Connection, events: list[Event], stream_id: int, flags: i
     if flags & wire.ACK:
         if payload:
             raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "acknowledgement of SETTINGS with content")
+        if h2.settings_sent is not None and h2.probe is not None:
+            h2.probe.round_trip = h2.now - h2.settings_sent
         h2.settings_sent = None
         return
     if len(payload) % 6:
@@ -128,6 +130,7 @@ def _read_window_update(h2: Connection, events: list[Event], stream_id: int, fla
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"WINDOW_UPDATE of {len(payload)} bytes")
     increment = UINT32.unpack(payload)[0] & LAST_STREAM_ID
     h2.budgets.update()
+    h2.unanswered_since = None
     if stream_id == 0:
         if not increment:
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE with an increment of 0")

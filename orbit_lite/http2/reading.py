@@ -431,7 +431,7 @@ class FrameReader:
             if not stream.can_send:
                 h2.finish(stream)
         probe = h2.probe
-        if probe is not None and size and h2.config.request_budget is None and probe.received(size, h2.now):
+        if probe is not None and size and probe.received(size, h2.now):
             h2.ping(PROBE)
 
     def _add_data(self, stream: Stream, data: bytes, size: int, ends: bool) -> None:

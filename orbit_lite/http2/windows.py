@@ -3,6 +3,9 @@
 This is the bandwidth-delay product. A PING is sent with the first DATA that arrives. The DATA that arrives until its
 answer came in one round trip. If that filled most of the window, the window was the limit, and it doubles. gRPC's other
 implementations measure the same way.
+
+On a long link, doubling takes seconds. So the probe also multiplies the rate at which DATA arrives by the round trip,
+which tells from the first burst what the link needs. That estimate may be too high, so it only sizes loans (`lending`).
 """
 
 from __future__ import annotations
@@ -13,15 +16,34 @@ __all__ = ["PROBE", "BandwidthProbe"]
 PROBE = b"bdpprobe"
 #: Seconds without a probe once two in a row have found the window large enough. Else each long message causes a PING.
 _REST = 0.1
+#: Fewest bytes and seconds from which a rate is computed.
+_SAMPLE_BYTES = 48 * 1024
+_SAMPLE_TIME = 0.001
 
 
 class BandwidthProbe:
     """The measurement of one connection. window: current size of its receive windows. largest: their limit."""
 
-    __slots__ = ("_bytes", "_is_under_way", "_largest", "_rests_until", "window")
+    __slots__ = (
+        "_burst",
+        "_burst_at",
+        "_bytes",
+        "_is_under_way",
+        "_largest",
+        "_rests_until",
+        "needed",
+        "round_trip",
+        "window",
+    )
 
     def __init__(self, window: int, largest: int) -> None:
         self.window = window
+        #: Seconds that the peer took to acknowledge our first SETTINGS.
+        self.round_trip = 0.0
+        #: The window that the highest rate so far would need: twice its bytes in a round trip.
+        self.needed = 0
+        self._burst = 0  # bytes since `_burst_at`
+        self._burst_at = 0.0
         self._largest = largest
         self._bytes = 0
         self._is_under_way = False
@@ -29,6 +51,13 @@ class BandwidthProbe:
 
     def received(self, size: int, now: float = 0.0) -> bool:
         """Count received DATA. Return whether to send a PING with PROBE now."""
+        if now - self._burst_at > self.round_trip / 4:  # else the pause before a burst would hide its rate
+            self._burst = 0
+            self._burst_at = now
+        self._burst += size
+        if self._burst >= _SAMPLE_BYTES:
+            rate = self._burst / max(now - self._burst_at, _SAMPLE_TIME)
+            self.needed = max(self.needed, min(int(2 * rate * self.round_trip), self._largest))
         if self.window >= self._largest or (self._rests_until is not None and now < self._rests_until):
             return False
         self._bytes += size

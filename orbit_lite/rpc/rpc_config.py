@@ -76,7 +76,8 @@ class TransportConfig(Config):
     five minutes; nodes and their clients do not wait for that."""
 
     keep_alive_timeout: float | None = seconds(10.0, 0.1, 3600.0, none="off", also=("ORBIT_KEEPALIVE_TIMEOUT",))
-    """Time to answer a PING before the connection is closed; None = 20 s (gRFC A8)."""
+    """Time to answer a PING before the connection is closed; None = 20 s (gRFC A8). A shorter loss of packets ends
+    no call: if packets were lost, open calls wait a little over twice as long."""
 
     max_message_size: int = size(16 * MIB, 1, LARGEST_MESSAGE)
     """Largest message in bytes, in both directions, except for the results of actors. Orbit-RS receives at most 4 MiB
@@ -195,7 +196,7 @@ class PoolConfig(Config):
     """Open calls at which a connection counts as saturated, unless the peer's own limit is lower."""
 
     max_idle: float = seconds(600.0)
-    """Idle time after which a connection is closed."""
+    """Idle time after which a connection is closed, and an endpoint without connections is forgotten."""
 
     max_age: float = seconds(3600.0, 1.0)
     """Age after which a connection takes no new calls. It is closed when its open calls have ended."""

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from orbit_lite.http2.connection import Connection
 from orbit_lite.http2.events import DataReceived, HeadersReceived
 from orbit_lite.http2.http2_config import Http2Config
-from orbit_lite.http2.lending import Lending, first_window
+from orbit_lite.http2.lending import Lending, Reserve, first_window
 from orbit_lite.http2.streams import Stream
 from orbit_lite.http2.windows import PROBE
 
@@ -65,15 +65,34 @@ def test_a_stream_that_leaves_the_queue_does_not_delay_others() -> None:
     assert lending.next(0) == (5, 100)
 
 
-def test_windows_grow_by_the_unused_part_of_the_budget() -> None:
-    lending = Lending(100)
+def test_a_window_grows_by_half_of_what_others_leave_of_the_budget() -> None:
+    lending = Lending(170)
     assert lending.stretch(1, 60, windows=10) == 60
     assert lending.stretch(1, 60, windows=10) == 0
-    assert lending.stretch(3, 60, windows=10) == 30
+    assert lending.stretch(3, 60, windows=10) == 50
     assert lending.ask(5, 500, windows=10), "a message waits for messages only"
     lending.end(5)
     lending.end(1)
-    assert lending.stretch(3, 60, windows=10) == 30
+    assert lending.stretch(3, 60, windows=10) == 10
+
+
+def test_a_stretched_window_gives_back_what_was_read_while_a_message_waits() -> None:
+    lending = Lending(200)
+    assert lending.stretch(1, 60, windows=0) == 60
+    assert [lending.ask(3, 10, windows=0), lending.ask(5, 150, windows=0)] == [True, False]
+    assert lending.stretch(1, 60, windows=0, returnable=25) == -25
+    assert lending.next(0) == (5, 150)
+
+
+def test_the_busy_streams_of_all_connections_get_equal_shares_of_the_reserve() -> None:
+    reserve = Reserve(20_000)
+    connections = [Lending(None, reserve) for _ in range(13)]
+    for lending in connections * 10:
+        lending.stretch(1, MIB, windows=0, returnable=500)
+    assert [lending.lent for lending in connections] == [pytest.approx(1000, abs=10)] * 13
+    for lending in connections:
+        lending.end(1)
+    assert reserve.free == 20_000
 
 
 # ---------------------------------------------------------------- on a connection

@@ -89,6 +89,37 @@ def test_a_call_may_be_quiet_for_eleven_minutes(before, delay):
     assert run(watch(StrictServer(replies), delay=delay)) == [size for _, size in replies]
 
 
+@given(
+    st.lists(st.tuples(st.sampled_from([0.1, 2, 31, 400]), st.sampled_from([0, 1.5, 29, 310])), max_size=8),
+    st.booleans(),
+)
+@example([(0.1, 1.5)] * 30, False)
+@example([(2, 0)] * 30, True)
+def test_calls_that_get_no_answer_cause_no_ping_too_many(calls, has_stream):
+    """calls: the timeout of each, and the pause after it. The servers answer only a request that has ended."""
+    servers = []
+
+    def accept():
+        servers.append(StrictServer([(0, 300_000), (100_000, 1)]))
+        return servers[-1]
+
+    async def scenario():
+        route_to(accept)
+        shape = "/test.Quiet/Chat", Cardinality.STREAM_STREAM, BytesValue, BytesValue
+        async with Channel("127.0.0.1", 1) as channel, channel.request(*shape) as stream:
+            if has_stream:
+                await stream.end()
+                await stream.recv_message()
+            for timeout, pause in calls:
+                async with channel.request(*shape) as call:
+                    await call.send_request()
+                    await asyncio.sleep(timeout)
+                await asyncio.sleep(pause)
+
+    run(scenario())
+    assert all(server.strikes <= 2 for server in servers)
+
+
 def test_a_call_that_the_server_has_ended_causes_no_pings_while_it_waits_to_be_read():
     server = StrictServer([(0, 1)])
     assert run(watch(server, work=3600)) == [1]

@@ -328,12 +328,25 @@ async def test_a_graceful_stop_delivers_what_handlers_have_sent():
         assert [len(row) async for row in call] == [50_000] * 3
 
 
-@pytest.mark.parametrize(("size", "seconds"), [(1, 1), (MIB, 60)])
+@pytest.mark.parametrize(
+    ("received", "lacking", "seconds"),
+    [
+        ([1], 0, 1),
+        ([MIB], 0, 1),
+        ([10_000] * 40, 0, 1),
+        ([1000] * 100, 0, 2),
+        ([MIB], 40 * KIB, 11),
+        ([1], 250_000, 60),
+    ],
+)
 @virtual_time
-async def test_a_silent_client_delays_a_stop_by_what_it_may_lack_and_at_most_by_the_grace(size, seconds):
-    async with serving() as server, connected() as channel:
-        await get(channel, size)
+async def test_a_silent_client_delays_a_stop_by_what_it_may_lack_and_at_most_by_the_grace(received, lacking, seconds):
+    async with serving() as server, connected(keep_alive_interval=None) as channel:
+        for size in received:
+            await get(channel, size)
         server.clients[0].pause_reading()
+        with suppress(TimeoutError):
+            await asyncio.wait_for(get(channel, lacking), 0.01)
         await server.drain(60)
         assert round(asyncio.get_running_loop().time()) == seconds
 

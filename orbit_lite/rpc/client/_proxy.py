@@ -22,6 +22,9 @@ class Proxy:
             endpoint = Endpoint.parse(f"https://{address}")  # for the default port, which is 443 in gRPC
         if endpoint is None or "://" in login:
             raise ConfigurationError(f"{source}: must be http://HOST:PORT or http://USER:PASSWORD@HOST:PORT")
+        from orbit_lite.rpc.link._tunnel import Tunnel  # noqa: PLC0415  # few programs need HTTP/1.1
+
+        self.make_tunnel = Tunnel
         self.endpoint = endpoint
         self.name = f"the proxy {endpoint.authority} (set by {source})"
         user, _, password = login.partition(":")

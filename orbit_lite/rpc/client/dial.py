@@ -12,24 +12,24 @@ import logging
 import os
 import re
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TypeAlias, TypeVar, cast
 from weakref import WeakSet
 
-from orbit_lite._runtime.host import HAS_SSL, need_ssl, resolve_if_threadless, ssl
+from orbit_lite._runtime.host import HAS_SSL, need_ssl, ssl
 from orbit_lite._runtime.loop_hooks import before_close
 from orbit_lite.background import in_forked_child
 from orbit_lite.errors import AuthenticationError, ConnectError
 from orbit_lite.http2.http2_config import Http2Config
+from orbit_lite.rpc.client._names import addresses_of, connect_to_any
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.endpoint import Endpoint
 from orbit_lite.rpc.link._budget import Load
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.endings import ConnectionEnded
-from orbit_lite.rpc.link.keepalive import PERMITTED_INTERVAL
+from orbit_lite.rpc.link.keepalive import PERMITTED_INTERVAL, recovery_time
 from orbit_lite.rpc.link.secure import SecureTransport
 from orbit_lite.rpc.link.settings import ConnectionSettings
 from orbit_lite.rpc.rpc_config import DefaultInterval, TransportConfig
@@ -38,8 +38,6 @@ __all__ = ["Dialer"]
 
 log = logging.getLogger("orbit_lite.rpc")
 
-#: Seconds before the next address of a name is tried in parallel (RFC 8305 §5).
-ATTEMPT_DELAY = 0.25
 #: Seconds that a peer has to read what is still buffered when its connection closes.
 CLOSE_GRACE = 1.0
 DEFAULT_KEEP_ALIVE_TIMEOUT = 20.0
@@ -126,9 +124,7 @@ class Dialer:
     async def _connect(self, make: Callable[[], B]) -> B:
         if self._proxy is None:
             return await self._connect_to(self.endpoint, make)
-        from orbit_lite.rpc.link._tunnel import Tunnel  # noqa: PLC0415  # few programs need HTTP/1.1
-
-        tunnel = await self._connect_to(self._proxy.endpoint, Tunnel)
+        tunnel = await self._connect_to(self._proxy.endpoint, self._proxy.make_tunnel)
         return await tunnel.open(replace(self.endpoint, name=None).authority, self._proxy.authorization, make)
 
     async def _connect_to(self, endpoint: Endpoint, make: Callable[[], P]) -> P:
@@ -138,16 +134,10 @@ class Dialer:
                 _, protocol = await loop.create_unix_connection(make, endpoint.path)
             except NotImplementedError:  # Windows
                 raise OSError("this system has no Unix sockets: use HOST:PORT") from None
-        elif addresses := resolve_if_threadless(endpoint.host):
-            for address in addresses[:-1]:
-                with suppress(OSError):  # TimeoutError is one
-                    async with asyncio.timeout(self._config.connect_timeout / len(addresses)):
-                        return (await loop.create_connection(make, address, endpoint.port))[1]
-            _, protocol = await loop.create_connection(make, addresses[-1], endpoint.port)
-        elif endpoint.has_host_name and isinstance(loop, asyncio.BaseEventLoop):
-            host, port = endpoint.host, endpoint.port
-            _, protocol = await loop.create_connection(make, host, port, happy_eyeballs_delay=ATTEMPT_DELAY)
-        else:  # uvloop lacks that keyword, and tries the addresses of a name one after the other
+        elif endpoint.has_host_name:
+            connected = await connect_to_any(await addresses_of(endpoint.host, endpoint.port))
+            _, protocol = await loop.create_connection(make, sock=connected)
+        else:
             _, protocol = await loop.create_connection(make, endpoint.host, endpoint.port)
         return protocol
 
@@ -239,11 +229,20 @@ def _reason(error: Exception) -> str:
 @lru_cache(100, typed=True)
 def _settings(config: TransportConfig, keep_alive: float | None, http2: Http2Config | None) -> ConnectionSettings:
     """Return the connection settings. Creating them validates them, which costs as much as several calls."""
+    timeout = config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT
+    http2 = http2 or Http2Config(adaptive_window=config.http2_adaptive_window)
+    # A loss of packets may begin before the answer to our SETTINGS, or in the middle of a frame.
+    outlast_loss = partial(max, recovery_time(timeout))
     return ConnectionSettings(
         client=True,
-        http2=http2 or Http2Config(adaptive_window=config.http2_adaptive_window),
+        http2=replace(
+            http2,
+            settings_timeout=outlast_loss(http2.settings_timeout),
+            header_timeout=outlast_loss(http2.header_timeout),
+            frame_timeout=outlast_loss(http2.frame_timeout),
+        ),
         keep_alive_interval=keep_alive,
-        keep_alive_timeout=config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT,
+        keep_alive_timeout=timeout,
         rations_pings=isinstance(keep_alive, DefaultInterval),
         tcp_keepalive=config.tcp_keepalive,
     )

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from contextvars import Context
 from typing import Any, NamedTuple, Protocol
 
+from orbit_lite.http2.lending import Reserve
 from orbit_lite.rpc.link.waiting import PACE, Watchers
 
 #: Bytes of the task and the objects of a served call that waits.
@@ -63,6 +64,7 @@ class Load:
         "largest",
         "limit",
         "queued",
+        "reserve",
         "size",
         "stalled",
         "tight",
@@ -76,6 +78,8 @@ class Load:
         self.size = 0
         #: The size above which windows are kept small. The rest is for what peers may send all the same.
         self.tight = limit // 4
+        #: For the windows of streams on long links.
+        self.reserve = Reserve(limit // 2)
         #: The most that a message counts for, so that a single message may exceed the budget.
         self.largest = limit * 3 // 4
         #: Bytes of the streams that were ended in this turn of the loop. Their handlers free them in the next turn.

@@ -10,6 +10,12 @@ By default, the servers of Java, Go and grpcio forgive two PINGs after their las
 permit one in five minutes. One of the two may measure the window. So a client that rations its PINGs sends one here,
 and then waits for an answer to a call, or for PERMITTED_INTERVAL.
 
+Calls test a connection, too. If the peer shows for `interval` no sign of having got a call, the client doubts the
+connection, whether or not that call still waits. That needs no PING, but where one is permitted it may clear the doubt.
+
+A loss of packets that is shorter than `timeout` must end no call. TCP may resend a packet only long after such a loss,
+so a PING gets the `recovery_time` if packets were lost meanwhile.
+
 One timer serves any number of connections: it scans all of them when the first may be due. So a connection only notes
 when it last received something, and an idle one costs nothing.
 """
@@ -32,6 +38,17 @@ DOUBT = 2.0
 PERMITTED_INTERVAL = 305.0
 
 
+def recovery_time(loss: float, *, pause: float | None = None) -> float:
+    """Return the seconds of silence that a loss of packets for `loss` seconds can cause.
+
+    Args:
+        pause: the longest time in which TCP sends nothing. It doubles its pauses while it resends, so by default the
+            last one is as long as the loss.
+    """
+    silence = loss + (loss if pause is None else pause)
+    return silence * 9 / 8 + DOUBT  # Linux's timers are late by up to an eighth, and the answer has yet to travel
+
+
 class Watched(Protocol):
     """What the keep-alive needs of a connection. `Connection` describes the members."""
 
@@ -44,6 +61,10 @@ class Watched(Protocol):
     def is_worth_a_ping(self) -> bool: ...
     @property
     def may_be_asked_early(self) -> bool: ...
+    @property
+    def unanswered_since(self) -> float | None: ...
+    @property
+    def may_have_lost_packets(self) -> bool: ...
     def ping(self) -> None: ...
     def doubt(self) -> None: ...
     def give_up(self, reason: str) -> None: ...
@@ -122,27 +143,46 @@ class KeepAlive:
 
     def _due(self, connection: Watched, now: float) -> float:
         """Test a connection, doubt it, or give it up, if it is time. Return when to check it again."""
+        since = connection.unanswered_since
+        overdue_at = math.inf if since is None else since + self._interval
+        if overdue_at + self._doubt <= now:
+            connection.doubt()
+            overdue_at = math.inf
         asked = connection.pinged_at
         if asked is not None and connection.last_received < asked:  # uvloop's clock counts whole milliseconds
-            if connection.gives_up_at <= now:
+            due = self._await_answer(connection, asked, now)
+        else:
+            due = self._ping_if_due(connection, overdue_at, now)
+        return min(due, overdue_at if overdue_at > now else overdue_at + self._doubt)
+
+    def _await_answer(self, connection: Watched, asked: float, now: float) -> float:
+        """Do what `_due` does while a PING is unanswered. asked: when it was sent."""
+        if connection.gives_up_at <= now:
+            recovered_at = asked + recovery_time(self._timeout)
+            if recovered_at <= now or not connection.may_have_lost_packets:
                 connection.give_up(f"the peer did not answer a PING within {connection.gives_up_at - asked:g} s")
                 return math.inf
-            if connection.is_hurried:
-                if asked + self._doubt > now:
-                    return asked + self._doubt
-                connection.is_hurried = False
-                connection.doubt()
-            return connection.gives_up_at
+            connection.gives_up_at = recovered_at
+            connection.doubt()
+        if connection.is_hurried:
+            if asked + self._doubt > now:
+                return asked + self._doubt
+            connection.is_hurried = False
+            connection.doubt()
+        return connection.gives_up_at
+
+    def _ping_if_due(self, connection: Watched, overdue_at: float, now: float) -> float:
+        """Do what `_due` does otherwise. overdue_at: when a call will have been unanswered for the interval."""
         connection.pinged_at = None
         if not connection.is_worth_a_ping:
             connection.is_hurried = False
             return now + self._interval
         if connection.may_be_asked_early:
             silence = self._early if connection.is_hurried else self._interval
+            due = min(connection.last_received + silence, overdue_at)
         else:
             connection.is_hurried = False  # until the next call begins
-            silence = self._repeat
-        due = connection.last_received + silence
+            due = connection.last_received + self._repeat
         if due > now:
             return min(due, now + self._interval)
         connection.pinged_at = now

@@ -6,11 +6,15 @@ messages.
 
 A program may compute for long after any message of a stream, and the loop stands still then. Nobody can tell before.
 So such a message is never collected: its sender calls `flush`, and waits until the transport has passed all on.
+
+A server that stops has to know which replies may still be on their way, and by then an idle client may no longer run
+its event loop. So a PING follows the reply that leaves a connection idle. Its answer is a *receipt* for all before it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Sized
 
 from orbit_lite.http2.connection import Connection as Http2
@@ -27,6 +31,10 @@ BATCH = 32
 #: And the bytes of output at which a batch leaves in any case.
 FIRST_BATCH = 8
 BATCH_BYTES = 64 * 1024
+#: Fewest bytes for which a server asks for a receipt unless it stops.
+RECEIPT_BYTES = 8 * 1024
+#: Most such receipts that may be due, since peers limit the answers that they queue.
+MAX_RECEIPTS = 16
 
 
 class Outbox:
@@ -38,9 +46,12 @@ class Outbox:
         "_has_flushed",
         "_hush",
         "_loop",
+        "_next_receipt",
+        "_receipts",
         "_streams",
         "_unsent",
         "batch",
+        "delivered",
         "drains",
         "is_answering",
         "is_busy",
@@ -61,8 +72,8 @@ class Outbox:
         self.is_paused = False
         #: How often such a pause has ended.
         self.drains = 0
-        #: Bytes that the transport has got.
-        self.written = 0
+        #: Bytes that the transport has got, and those for which the peer has sent a receipt.
+        self.written = self.delivered = 0
         #: The connection is handling received data, and will `flush` afterwards.
         self.is_reading = False
         #: Received data woke several calls: what they send is collected.
@@ -73,6 +84,8 @@ class Outbox:
         self.turn: asyncio.Handle | None = None
         #: Whether several calls came in the last such turn. Then the next call probably has others behind it.
         self.is_busy = False
+        self._receipts: tuple[int, ...] = ()  # that are due: the bytes that each stands for
+        self._next_receipt = sys.maxsize if h2.is_client else RECEIPT_BYTES
         self._calls = 0  # in this turn
         self._unsent = 0
         self._has_flushed = False
@@ -89,8 +102,33 @@ class Outbox:
         if transport is None or not self._h2.out or self.is_paused or transport.is_closing():
             return
         if self._hush is None or not self._hush.holds():
-            self.written += len(self._h2.out)
+            written = self.written + len(self._h2.out)
+            if written >= self._next_receipt and not self._h2.streams and self._may_ask_for_receipt():
+                self.ask_for_receipt()
+                written = self.written + len(self._h2.out)
+            self.written = written
             transport.write(self._h2.take_output())
+
+    def _may_ask_for_receipt(self) -> bool:
+        # After a GOAWAY the socket may close at any time, and an answer that arrives then would reset the connection.
+        return len(self._receipts) < MAX_RECEIPTS and self._h2.goaway_sent is None
+
+    def ask_for_receipt(self) -> int:
+        """Add a PING to the output. Return what `delivered` will be after its answer."""
+        sent = self.written + len(self._h2.out)
+        self._h2.ping(sent.to_bytes(8))
+        self._receipts += (sent,)
+        self._next_receipt = sent + RECEIPT_BYTES
+        return sent
+
+    def take_receipt(self, data: bytes) -> bool:
+        """Handle the answer to a PING. Return whether it is a receipt."""
+        sent = int.from_bytes(data)
+        if sent not in self._receipts:
+            return False
+        self.delivered = sent
+        self._receipts = tuple(later for later in self._receipts if later > sent)
+        return True
 
     @property
     def needs_loop(self) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _socket
 import asyncio
+import math
 import os
 import socket
 from collections.abc import Iterator
@@ -12,8 +13,16 @@ from weakref import WeakKeyDictionary
 
 from orbit_lite._runtime.internals import has_finished_read, raw_socket
 from orbit_lite._runtime.loop_hooks import reset_after_fork
-from orbit_lite._system import KEEPALIVE_OPTIONS, USER_TIMEOUT_OPTION, forgive_resets, unix_family
+from orbit_lite._system import (
+    PROBE_IDLE_OPTION,
+    PROBE_INTERVAL_OPTION,
+    USER_TIMEOUT_OPTION,
+    count_resent,
+    forgive_resets,
+    unix_family,
+)
 from orbit_lite.rpc.context import Peer
+from orbit_lite.rpc.link.keepalive import recovery_time
 from orbit_lite.rpc.link.settings import ConnectionSettings
 
 __all__ = ["disconnect", "has_unread", "keep_from_children", "last_words", "peer_of", "read_buffer", "tune"]
@@ -93,6 +102,14 @@ def peer_of(transport: asyncio.BaseTransport) -> Peer:
     return Peer(certificate=certificate, identity=identity)
 
 
+def lost_packets(transport: asyncio.BaseTransport | None) -> int | None:
+    """Return how many packets this side had to send again, or None if the system does not tell."""
+    connection = None if transport is None else transport.get_extra_info("socket")
+    if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
+        return 0
+    return count_resent(connection)
+
+
 def tune(connection: socket.socket | None, settings: ConnectionSettings) -> None:
     """Set the options of a TCP socket; do nothing for other sockets."""
     if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
@@ -105,13 +122,18 @@ def tune(connection: socket.socket | None, settings: ConnectionSettings) -> None
 def _set_options(connection: socket.socket, settings: ConnectionSettings) -> None:
     # asyncio sets TCP_NODELAY on connections that it opens, but not always on sockets that it was given.
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    timeout = settings.keep_alive_timeout
+    idle = 0 if settings.tcp_keepalive is None else max(1, round(settings.tcp_keepalive))
+    interval = max(idle, math.ceil(timeout / 4))  # systems give up after 8 to 10 probes, which must outlast a loss
     if settings.client and settings.keep_alive_interval is not None and USER_TIMEOUT_OPTION is not None:
         # Linux then gives up a peer that acknowledges nothing, instead of resending for a quarter of an hour (gRFC
-        # A18).
-        timeout = round(settings.keep_alive_timeout * 1000)
-        connection.setsockopt(socket.IPPROTO_TCP, USER_TIMEOUT_OPTION, timeout)
-    if (keepalive := settings.tcp_keepalive) is None:
+        # A18). This time also replaces the count of probes (tcp(7)), and there it includes the idle time before them.
+        limit = recovery_time(timeout, pause=max(timeout, idle))
+        connection.setsockopt(socket.IPPROTO_TCP, USER_TIMEOUT_OPTION, round(limit * 1000))
+        interval = 1
+    if not idle:
         return
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option in KEEPALIVE_OPTIONS:  # a system that lacks one uses its own time
-        connection.setsockopt(socket.IPPROTO_TCP, option, max(1, round(keepalive)))
+    for option, seconds in ((PROBE_IDLE_OPTION, idle), (PROBE_INTERVAL_OPTION, interval)):
+        if option is not None:  # a system that lacks it uses its own time
+            connection.setsockopt(socket.IPPROTO_TCP, option, seconds)

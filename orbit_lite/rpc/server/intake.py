@@ -60,7 +60,7 @@ class Intake:
         stream, missing = self._stream, self._reader.missing
         limit = stream.receive_timeout
         if missing:
-            stream.expect(missing)
+            stream.expect(missing, more_follow=not self._is_unary)
         if self._due_since is None:
             self._due_since = stream.loop.time()
         backlog = stream.connection.backlog

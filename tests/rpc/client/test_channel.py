@@ -342,17 +342,6 @@ async def test_new_calls_go_elsewhere_when_a_connection_falls_silent(
         assert await waiting == "x", "the peer was only slow"
 
 
-@pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="only Linux has it")
-async def test_the_system_gives_up_a_peer_that_acknowledges_nothing_as_early_as_we_do(serve: Serve) -> None:
-    """gRFC A18."""
-    served = await serve(echo, config=TransportConfig(keep_alive_timeout=7.0))
-    await served.channel.connect()
-    (connection,) = served.channel.dialer.connections
-    assert connection._transport is not None
-    sock = connection._transport.get_extra_info("socket")
-    assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 7000
-
-
 # ---------------------------------------------------------------- limits of time
 
 

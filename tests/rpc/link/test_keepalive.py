@@ -28,6 +28,8 @@ class Watched:
         self.is_hurried = False
         self.is_worth_a_ping = wanted
         self.may_be_asked_early = True
+        self.unanswered_since = None
+        self.may_have_lost_packets = False
         self.answers = answers
         self.told: list[tuple[str, float]] = []
 
@@ -66,6 +68,16 @@ def test_silence_is_asked_about_once_and_then_ends_the_connection() -> None:
         keep_alive(watched := Watched())
         await asyncio.sleep(100.0)
         assert watched.told == [("ping", 30.0), (GIVEN_UP, 40.0)]
+
+    run(scenario())
+
+
+def test_after_lost_packets_new_calls_leave_on_time_and_open_calls_wait_for_tcp() -> None:
+    async def scenario() -> None:
+        keep_alive(watched := Watched())
+        watched.may_have_lost_packets = True
+        await asyncio.sleep(100.0)
+        assert watched.told == [("ping", 30.0), ("doubt", 40.0), (GIVEN_UP.replace("10", "24.5"), 54.5)]
 
     run(scenario())
 

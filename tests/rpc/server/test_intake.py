@@ -52,7 +52,7 @@ class Arriving:
     def reopen(self, size: int) -> None:
         self.reopened += size
 
-    def expect(self, size: int) -> None:
+    def expect(self, size: int, *, more_follow: bool) -> None:
         self.expected.append(size)
 
     async def wait(self, until: float | None = None) -> bool:

@@ -136,7 +136,7 @@ class Client:
             frame: Any = await self.peer.next(Frame)
             if isinstance(frame, HeadersFrame | DataFrame):
                 answers[frame.stream_id].append(getattr(frame, "fields", frame.data))
-            if isinstance(frame, PingFrame) or "END_STREAM" in frame.flags:
+            if (isinstance(frame, PingFrame) and "ACK" in frame.flags) or "END_STREAM" in frame.flags:
                 waiting.remove(frame.stream_id)
         return list(answers.values())
 

@@ -19,10 +19,10 @@ from functools import lru_cache, partial
 from itertools import islice
 from typing import NamedTuple, TypeAlias
 
-from orbit_lite._runtime.host import resolve_if_threadless
 from orbit_lite._text import trim
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import ConfigurationError, ParseError, quote
+from orbit_lite.rpc.client._names import addresses_of
 from orbit_lite.rpc.client.balance.backend import Locality
 from orbit_lite.rpc.client.credentials import Credentials
 from orbit_lite.rpc.endpoint import Endpoint
@@ -151,9 +151,7 @@ def _dns_name(text: str) -> str:
 
 async def look_up(named: Endpoint, zone: str | None = None) -> list[Address]:
     """Return an endpoint for each address of a name. Raises OSError."""
-    if not (hosts := resolve_if_threadless(named.host)):
-        found = await asyncio.get_running_loop().getaddrinfo(named.host, named.port, type=socket.SOCK_STREAM)
-        hosts = [str(address[0]) for *_, address in found]
+    hosts = [str(address.target[0]) for address in await addresses_of(named.host, named.port)]
     return [
         Address(named if host == named.host else replace(named, host=host, name=named.host), zone) for host in hosts
     ]
