@@ -44,6 +44,7 @@ from benchmarks.network.drop_in import drop_in
 from benchmarks.network.first_reply import first_reply
 from benchmarks.network.foreign import foreign
 from benchmarks.network.layers import layers
+from benchmarks.network.links import links
 from benchmarks.network.memory import memory
 from benchmarks.network.scaling import scaling
 from benchmarks.network.slow_streams import slow_streams, transport
@@ -72,6 +73,7 @@ SCENARIOS = {
     "stream": stream,
     "slow-streams": slow_streams,
     "transport": transport,
+    "links": links,
     "memory": memory,
     "scaling": scaling,
     "codec": codec,

@@ -44,6 +44,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
         ("open", "calls left open", 0),
     ),
     "transport": (("per_cpu_s", "per CPU second", 0), ("calls_per_s", "calls or messages/s", 0)),
+    "links": (("ms", "ms", 0),),
     "memory": (("kb", "KB each", 1),),
     "balancing": (
         ("calls_per_s", "calls/s", 0),

@@ -8,7 +8,7 @@ from itertools import chain
 
 from benchmarks.actors import actors, burst, commit, durable, live, queues, rows, shards, steps, tasks, workflows
 from benchmarks.cluster import containers, distance, failover, join
-from benchmarks.network import balancing, costs, drop_in, first_reply, slow_streams, table
+from benchmarks.network import balancing, costs, drop_in, first_reply, links, slow_streams, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
 from benchmarks.operations import data, following, listing
@@ -111,12 +111,22 @@ def _balancing_targets() -> Iterator[Target]:
 def _stream_targets() -> Iterator[Target]:
     for case in slow_streams.WORKS:
         rate = times(slow_streams.TRANSPORT, case, "per_cpu_s", theirs=failover.OTHER)
-        yield Target(f"{case}, for each second of CPU, against 0.4.0", rate, 0.95)
+        yield Target(f"{case}, for each second of CPU, against 0.5.0", rate, 0.97 if "tiny" in case else 0.95)
     failed = value(slow_streams.SLOW, slow_streams.READERS, "failed")
     yield Target(f"failures among {slow_streams.READERS}", failed, 0, more=False, unit="streams")
     for case in slow_streams.UNREAD:
         growth = value(slow_streams.SLOW, case, "growth")
         yield Target(f"a server's growth under {case}, against its budget", growth, 1.5, more=False)
+
+
+def _link_targets() -> Iterator[Target]:
+    for delay in links.DELAYS:
+        for upload, download in links.OPPOSITES:
+            slower = against(links.LINKS, upload.at(delay), download.at(delay), "ms")
+            yield Target(f"{upload.at(delay)}: time against the download", slower, 2, 1.1, more=False)
+        for transfer in links.TRANSFERS:
+            slower = times(links.LINKS, transfer.at(delay), "ms")
+            yield Target(f"{transfer.at(delay)}: time against grpcio", slower, 1.5, 0.8, more=False)
 
 
 def _row_targets() -> Iterator[Target]:
@@ -291,7 +301,7 @@ def targets(pypy: str) -> Iterator[Target]:
     yield from chain(_data_targets(), _join_targets(), _distance_targets())
     yield from _workflow_targets()
     yield from _shard_targets()
-    yield from chain(_balancing_targets(), _stream_targets())
+    yield from chain(_balancing_targets(), _stream_targets(), _link_targets())
     metrics, traces = (against("telemetry", mode, "off") for mode in ("metrics", "metrics and traces"))
     yield Target("tiny unary with metrics, against without", metrics, 0.97)
     yield Target("tiny unary with metrics and 1 % of traces, against without", traces, 0.95)
