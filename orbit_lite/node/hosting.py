@@ -164,7 +164,10 @@ class Hosting:
 
 
 class GrpcHosting(Hosting):
-    """The actors of one shard, with its connections to other nodes and its services. options: see `Hosting`."""
+    """The actors of one shard, with its connections to other nodes and its services.
+
+    has_directory: the node has a `directory`, which a shard's settings leave out. options: see `Hosting`.
+    """
 
     peers: PeerStreams
 
@@ -177,6 +180,7 @@ class GrpcHosting(Hosting):
         pool: ConnectionPool,
         protection: Protection,
         count: int = 1,
+        has_directory: bool = False,
         is_cut_off: Callable[[], bool] = lambda: False,
         **options: Any,
     ) -> None:
@@ -217,7 +221,7 @@ class GrpcHosting(Hosting):
             partial(_running, directory.members),
             pool,
             routes.marks,
-            has_founding=config.directory is None,
+            has_founding=config.directory is None and not has_directory,
             max_streams=config.server.max_concurrent_streams,
         )
         relayed: list[Any] = [

@@ -73,6 +73,7 @@ class Plan:
     setups: Sequence[object]
     reports_commits: bool
     has_database: bool
+    has_directory: bool
     argv: Sequence[str]
     thresholds: Sequence[int]
     levels: Mapping[str, int]
@@ -120,6 +121,7 @@ class Shard:
             pool=pool,
             protection=protection,
             count=len(plan.sockets),
+            has_directory=plan.has_directory,
             system=ShardActors,
         )
         hosting.ports.extend(plan.ports)

@@ -184,6 +184,7 @@ class Supervisor:
             setups=self._setups,
             reports_commits=self._records.reports_commits,
             has_database=self._database is not None,
+            has_directory=self._config.directory is not None,
             argv=sys.argv,
             thresholds=gc.get_threshold() if sys.implementation.name == "cpython" else (),
             levels=levels(),

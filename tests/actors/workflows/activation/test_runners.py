@@ -40,8 +40,8 @@ class Task:
 
 
 class Cluster(MemoryCluster):
-    def __init__(self):
-        super().__init__()
+    def __init__(self, nodes=3):
+        super().__init__(nodes)
         self.scripts = {}
         self.register(Task, scripts=self.scripts)
         self.events = []
@@ -171,6 +171,23 @@ async def test_a_node_that_is_cut_off_ends_its_step_before_that_begins_again(clu
     await cluster.until("begins", 2)
     assert now() - asked < PATIENCE + 8
     assert cluster.events == ["begins", "is cancelled", "begins"]
+
+
+def test_a_node_that_still_reaches_a_peer_goes_on_without_its_store():
+    cluster = Cluster(nodes=4)
+
+    async def scene():
+        run = await cluster.begin_work(50)
+        _, *lost = [member.node_id.key for member in cluster._cluster.members if member not in cluster.runners]
+        for name in lost:
+            cluster.kill(name)
+        await asyncio.sleep(45)
+        assert cluster.runners[0].actors._workflows.engine.effects.stray_runs()
+        for name in lost:
+            cluster.restart(name)
+        assert (await run.result(), cluster.events) == ("done", ["begins", "ends"])
+
+    cluster.play(scene())
 
 
 @virtual_time
