@@ -237,6 +237,18 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} runs of workflows have failed."
           runbook: docs/cluster/alerts.md#orbitrunsfailed
+      - alert: OrbitQueueStalled
+        # While a queue works a burst off, its oldest wait grows as fast, but its depth falls.
+        expr: |
+          max by (job, queue) (orbit_queue_oldest_wait_seconds)
+            - max by (job, queue) (orbit_queue_oldest_wait_seconds offset 1h) > 3300
+          and max by (job, queue) (resets(orbit_queue_depth[1h])) == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: the queue {{ $labels.queue }} has stood still for an hour."
+          runbook: docs/cluster/alerts.md#orbitqueuestalled
       - alert: OrbitCallsLate
         expr: min by (job) (orbit_actor_recorded_calls_late_seconds) > 60
         for: 5m

@@ -186,6 +186,36 @@ tests:
               summary: "orbit: 1 scheduled calls have failed too often."
               runbook: docs/cluster/alerts.md#orbitcallsparked
 
+  - name: A queue stands still, unlike those that are only long
+    interval: 1m
+    input_series:
+      - series: orbit_queue_oldest_wait_seconds{job="orbit", instance="a", queue="blocked"}
+        values: 0+60x70
+      - series: orbit_queue_depth{job="orbit", instance="a", queue="blocked"}
+        values: 1+1x70
+      - series: orbit_queue_oldest_wait_seconds{job="orbit", instance="a", queue="burst"}
+        values: 0+60x70
+      - series: orbit_queue_depth{job="orbit", instance="a", queue="burst"}
+        values: 900-10x70
+      - series: orbit_queue_oldest_wait_seconds{job="orbit", instance="a", queue="steady"}
+        values: 7200x70
+      - series: orbit_queue_depth{job="orbit", instance="a", queue="steady"}
+        values: 50x70
+      - series: orbit_queue_oldest_wait_seconds{job="orbit", instance="a", queue="idle"}
+        values: 0x70
+      - series: orbit_queue_depth{job="orbit", instance="a", queue="idle"}
+        values: 0x70
+    alert_rule_test:
+      - eval_time: 50m
+        alertname: OrbitQueueStalled
+      - eval_time: 68m
+        alertname: OrbitQueueStalled
+        exp_alerts:
+          - exp_labels: { severity: warning, job: orbit, queue: blocked }
+            exp_annotations:
+              summary: "orbit: the queue blocked has stood still for an hour."
+              runbook: docs/cluster/alerts.md#orbitqueuestalled
+
   - name: Only the node that makes a repeating call knows that it keeps failing
     interval: 1m
     input_series:
