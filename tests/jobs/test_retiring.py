@@ -6,6 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import Jobs, Queue, actor, workflow
+from orbit_lite._actors.workflows.activation.inbox import Inbox
 from orbit_lite.errors import AddressableNotFound, WorkflowCancelled
 from orbit_lite.testing import MemoryNode, virtual_time
 
@@ -42,6 +43,9 @@ class Campaign:
     async def visit(self) -> int:
         self.state.visits += 1
         return self.state.visits
+
+    async def ring(self) -> None:
+        self.context.signal("bell")
 
     @workflow(keep="1h")
     async def greet(self) -> None:
@@ -163,6 +167,26 @@ async def test_a_terminated_run_of_a_missing_class_frees_the_slots_of_its_childr
         assert await blocked.status() == "queued"
         await run.terminate()
         assert await blocked.result(60) == "sent"
+        await asyncio.sleep(120)
+        _, [expiry] = await left_of(node, "Campaign")
+        assert "expire" in expiry.arguments
+
+
+@virtual_time
+async def test_a_signal_that_a_terminated_run_has_not_got_is_dropped(monkeypatch):
+    async def fail(_):
+        raise ValueError("the signal stays in the inbox")
+
+    monkeypatch.setattr(Inbox, "distribute", fail)
+    async with MemoryNode(actors=ALL) as node:
+        campaign = node.actor(Campaign, "spring")
+        run = await node.launch(campaign.hold)
+        await asyncio.sleep(10)
+        await campaign.ring()
+        await node.restart(actors=code(shop))
+        await asyncio.sleep(120)
+        assert '["inbox"]' in [call.arguments for call in (await left_of(node, "Campaign"))[1]]
+        await run.terminate()
         await asyncio.sleep(120)
         _, [expiry] = await left_of(node, "Campaign")
         assert "expire" in expiry.arguments

@@ -17,7 +17,7 @@ from orbit_lite._store.postgres.address import Address
 from orbit_lite._store.postgres.authors import WRITES_PER_ROW
 from orbit_lite._store.postgres.connection import Conflict, Connection, Run
 from orbit_lite._store.postgres.driver import Server
-from orbit_lite._store.postgres.excerpt import LARGE_COLUMNS, SCANS, Lookup
+from orbit_lite._store.postgres.excerpt import CALL_PAGES, LARGE_COLUMNS, SCANS, Lookup
 from orbit_lite._store.postgres.replies import Reply, limited, reply_of
 from orbit_lite._store.postgres.scans import Scan, hits_of, statement_for
 from orbit_lite._store.postgres.schema import (
@@ -230,7 +230,9 @@ class Database:
             found: _Found = {lookup: [] for lookup in lookups}
             by_query: dict[str, list[Any]] = {}
             for query, key in lookups:
-                if isinstance(key, tuple) and query is not SCANS:
+                if query in CALL_PAGES:
+                    found[query, key] = await self._calls(query, *key)
+                elif isinstance(key, tuple) and query is not SCANS:
                     found[query, key] = await self.reader.run(query, **dict(zip("abc", key, strict=False)))
                 else:
                     by_query.setdefault(query, []).append(key)
@@ -238,6 +240,17 @@ class Database:
             for query, keys in by_query.items():
                 await self._get(query, keys, found)
             return found
+
+    async def _calls(self, query: str, at_ms: int, number: int, limit: int) -> list[Row]:
+        """Return the rows for one of CALL_PAGES."""
+        calls: list[Row] = []
+        statement = limited(query, "at_ms, id", "body")
+        while True:
+            rows, is_cut = reply_of(await self.reader.run(statement, a=at_ms, b=number, c=limit - len(calls)))
+            calls += rows
+            if not is_cut:
+                return calls
+            number, *_, at_ms, _actor, _body = rows[-1]
 
     async def _get(self, query: str, keys: list[Any], found: _Found) -> None:
         """Add the rows of each key."""

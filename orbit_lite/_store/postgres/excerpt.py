@@ -54,7 +54,7 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import RECOVERY, UNCLAIMED, UPKEEP
 from orbit_proto.orbit import lite
 
-__all__ = ["LARGE_COLUMNS", "SCANS", "Excerpt", "Lookup", "is_upkeep", "rows_of"]
+__all__ = ["CALL_PAGES", "LARGE_COLUMNS", "SCANS", "Excerpt", "Lookup", "is_upkeep", "rows_of"]
 
 #: A query, and what it looks for: one of its `:keys`, or a tuple with the values `:a`, `:b` and `:c`.
 Lookup: TypeAlias = tuple[str, Any]
@@ -87,9 +87,11 @@ LARGE_COLUMNS: Final = {
 #: The position of a column in a row of the calls.
 _NAME_ID: Final = 3
 _CALLS: Final = f"SELECT {', '.join(CALLS.columns)} FROM $schema.calls"
-_CALLS_AT: Final = f"{_CALLS} WHERE at_ms >= 0 AND at_ms = :b::BIGINT ORDER BY at_ms, id LIMIT :a"
+_CALLS_AT: Final = f"{_CALLS} WHERE at_ms >= 0 AND at_ms = :a::BIGINT AND id > :b::BIGINT ORDER BY at_ms, id LIMIT :c"
 #: `at_ms > 0` lets the plan use the partial index `calls_due`.
 _DUE: Final = f"{_CALLS} WHERE at_ms > 0 AND (at_ms, id) > (:a::BIGINT, :b::BIGINT) ORDER BY at_ms, id LIMIT :c"
+#: The queries for `:c` calls that follow the time `:a` and the number `:b`.
+CALL_PAGES: Final = (_CALLS_AT, _DUE)
 #: The calls that `due` reads at once.
 _DUE_PAGE: Final = 16
 _NAMES: Final = "SELECT name FROM {} WHERE id >= :a AND id < :b AND version > 0 ORDER BY id LIMIT :c"
@@ -504,7 +506,7 @@ class Excerpt:
                 yield last
 
     def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
-        return [_stored_call(row) for row in self._rows(_CALLS_AT, (limit, at_ms))]
+        return [_stored_call(row) for row in self._rows(_CALLS_AT, (at_ms, 0, limit))]
 
     def calls_after(self, position: tuple[int, int], limit: int) -> list[StoredCall]:
         return [_stored_call(row) for row in self._rows(_DUE, (*position, limit))]

@@ -5,12 +5,17 @@ import asyncio
 import pytest
 
 from orbit_lite import Jobs, OrbitNode, actor, workflow
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.states import StepKind
+from orbit_lite._actors.workflows.activation.receipts import receipt_name
+from orbit_lite._actors.workflows.messages import receipt_text
 from orbit_lite._admin.data import merging
+from orbit_lite._admin.data.new_names import NewNames
 from orbit_lite._admin.data.renaming import Rename
-from orbit_lite.model import AddressableReference
+from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 from tests.cli.data.test_workflows import asker, until
-from tests.jobs.test_retiring import DAY, digest, legacy, send, shop
+from tests.jobs.test_retiring import DAY, digest, left_of, legacy, send, shop
 
 ON_BOTH_STORES = pytest.mark.parametrize(
     "deploy", ["raft", pytest.param("postgres", marks=pytest.mark.slow)], indirect=True
@@ -54,6 +59,32 @@ async def test_doctor_names_a_missing_type_whose_runs_hold_no_slot(orbit, deploy
         assert (
             "no node hosts legacy.digest, so its open runs wait" in (await asker(orbit, node)("doctor", "--json")).out
         )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("store", ["raft", "postgres"])
+async def test_runs_expire_after_the_only_member_with_their_job_has_left(orbit, request, tmp_path, monkeypatch, store):
+    monkeypatch.setattr("orbit_lite._actors.workflows.declaring._KEEP", 1)
+
+    def member(name, group, first=None):
+        if store == "postgres":
+            settings = dict.fromkeys(("state", "directory"), request.getfixturevalue("database_url"))
+        else:
+            settings = {"data_dir": tmp_path / name} | ({"join": [first.url]} if first else {"new_cluster": True})
+        return OrbitNode(port=0, node_id=name, actors=[group], drain_timeout=1, **settings)
+
+    async with member("a", shop) as first, member("b", shop, first) as second:
+        async with member("c", legacy, first):
+            await until(await digest.using(id="long").launch(DAY), "running")
+            await digest.launch(1)
+            assert "no node hosts" not in (await asker(orbit, second)("doctor", "--json")).out
+        blocked = await send.launch()
+        while "no node hosts legacy.digest" not in (await blocked.status()).problem:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+        assert (await asker(orbit, second)("workflows", "terminate", "--type", digest.name, "--yes")).status == 0
+        assert await blocked.result() == "sent"
+        while await left_of(first, digest.name) != ([], []):  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
 
 
 class Post:
@@ -136,6 +167,18 @@ async def test_a_run_that_changes_during_a_rename_moves_with_that_change(orbit, 
         monkeypatch.setattr(Rename, "_commit_move", terminate_first)
         assert "2 actors" in (await rename(orbit, node)).out
         assert [await new.mail.get_run(run.id).status() for run in runs] == ["cancelled", "queued"]
+
+
+def test_a_launch_that_is_saved_only_as_a_receipt_gets_the_new_name():
+    def receipt(job):
+        run = RunRow("order", "fulfil", "0123456789abcdef", "[]")
+        step = StepRow(StepKind.STEP, f"launch {job}", 1)
+        order = AddressableReference.of("Order", "a")
+        return LaterCall(receipt_name(run, step), order, WORKFLOW, receipt_text(run.id, step), 1)
+
+    names = NewNames("post.send", "post.deliver")
+    assert names.call(receipt("post.send")) == receipt("post.deliver")
+    assert names.call(receipt("post.other")) == receipt("post.other")
 
 
 def scheduled(name, may_end):

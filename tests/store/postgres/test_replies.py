@@ -65,6 +65,16 @@ async def test_a_failed_attempt_does_not_send_the_arguments_of_its_call_back(lin
     assert link.to_server.carried < 100_000
 
 
+async def test_large_scheduled_calls_come_in_limited_replies(link, connect):
+    names = [str(number) for number in range(12)]
+    later = [LaterCall(name, BOB, "ring", f'["{"x" * 300_000}"]', LATE) for name in names]
+    await save((await connect())[0], ALICE, later=later)
+    _, store = await connect(link.url)
+    for question in (lambda state: state.calls_at(LATE, 11), lambda state: state.calls_after((1, 0), 11)[0]):
+        assert [call.name for _, call in await store.read(question)] == names[:11]
+    assert max(link.replies) < LARGEST_REPLY
+
+
 async def test_a_transaction_reads_all_its_records_at_once(link, connect):
     writer, _ = await connect()
     saved = await asyncio.gather(*(save(writer, account(str(number)), spaces=A_ROW) for number in range(50)))
