@@ -14,6 +14,9 @@ _IS_WINDOWS = sys.platform == "win32"
 _HAS_DJANGO_6 = any(int(found.version.partition(".")[0]) >= 6 for found in distributions(name="django"))
 
 django_tasks = pytest.mark.skipif(not _HAS_DJANGO_6, reason="`django.tasks` needs Django 6, and that Python 3.12")
+any_django_tasks = pytest.mark.skipif(
+    not _HAS_DJANGO_6 and not any(distributions(name="django-tasks")), reason="it needs Django 6, or django-tasks"
+)
 signals = pytest.mark.skipif(_IS_WINDOWS, reason="Windows has no signals to send, such as SIGTERM and SIGSTOP")
 fork = pytest.mark.skipif(not hasattr(os, "fork"), reason="this system can neither fork nor replace a process")
 unix_sockets = pytest.mark.skipif(not hasattr(socket, "AF_UNIX"), reason="this Python has no Unix sockets")

@@ -1,37 +1,43 @@
-"""The backend that Django calls, and the setup function by which a node hosts its tasks."""
+"""The backends that Django calls, and the setup function by which a node hosts their tasks."""
 
 from __future__ import annotations
 
+import json
 import re
 import secrets
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import django
+from asgiref.sync import sync_to_async
 from django.apps import apps
-from django.tasks import Task, TaskResult, task_backends
-from django.tasks.backends.base import BaseTaskBackend
-from django.tasks.exceptions import TaskResultDoesNotExist
-from django.tasks.signals import task_enqueued
-from django.utils import timezone
+from django.core import checks
 
-from orbit_lite._actors.ports import ActorCaller
-from orbit_lite._actors.registry import ActorRegistry
-from orbit_lite._actors.runs.links import Placement
-from orbit_lite._actors.workflows.launching import start_options
-from orbit_lite._actors.workflows.messages import start_arguments
+from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._jobs.routes import Route, Router
-from orbit_lite._values.arguments import render_arguments
-from orbit_lite.django._actor import actor_class, workflow_name
+from orbit_lite._jobs.runs import Start
+from orbit_lite.actors import ActorCaller, ActorRegistry
+from orbit_lite.django._actor import actor_class, start_of
 from orbit_lite.django._discovery import declared_tasks, mark_of
-from orbit_lite.django._options import Options
-from orbit_lite.django._results import Call, Report, as_json, result_of
-from orbit_lite.errors import AddressableNotFound, ConfigurationError, ConnectError
-from orbit_lite.model import AddressableReference, Json
+from orbit_lite.django._feeder import feed
+from orbit_lite.django._interface import (
+    BaseTaskBackend,
+    Task,
+    TaskResult,
+    TaskResultDoesNotExist,
+    signals,
+    task_backends,
+)
+from orbit_lite.django._options import Options, name_in_cluster
+from orbit_lite.django._results import Call, Report, as_json, error_of, result_of
+from orbit_lite.django._table import Row, Table
+from orbit_lite.errors import AddressableNotFound, ConfigurationError, ConnectError, OrbitError
+from orbit_lite.model import AddressableReference
 
-__all__ = ["Backend", "setup"]
+__all__ = ["Backend", "OutboxBackend", "setup"]
 
 _ID = re.compile(r"([0-9a-f]{16})-[0-9a-f]{32}")
 _WHERE_TASKS_ARE = "A node has the tasks of each application's tasks.py, and those that the URLconf imports."
@@ -41,33 +47,42 @@ _router = Router()
 _tasks_by_mark: dict[str, Task] = {}
 
 
+class _NewRun(NamedTuple):
+    """What `enqueue` has checked, and must save."""
+
+    task: Task
+    id: str
+    call: Call
+    start: Start
+
+
 class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
-    """Runs Django's tasks on nodes. It finds them as the launch of a job does, and connects on first use."""
+    """Sends each task to a node at once. It finds the nodes as the launch of a job does, and connects on first use."""
 
     supports_defer = True
     supports_async_task = True
     supports_get_result = True
     supports_priority = True
+    _has_orbit_outbox = False
 
     def __init__(self, alias: str, params: Mapping[str, Any]) -> None:
         super().__init__(alias, params)
         self._options = Options(alias, self.queues, self.options)
 
     def enqueue(self, task: Task, args: Sequence[object], kwargs: Mapping[str, object]) -> TaskResult:
-        """Save a run of the task, and return its result, which is not finished yet. Raises OrbitError."""
-        call = self._call_of(task, args, kwargs)
-        route = self._route_to(task)
-        result_id = route.wait(partial(self._start, route.caller, task, call))
-        result = self._first_result(task, result_id, call)
-        task_enqueued.send(type(self), task_result=result)
+        """Save a call of the task, and return its result, which is not finished yet. Raises OrbitError."""
+        run = self._new_run(task, args, kwargs)
+        self._save(run)
+        result = self._waiting_result(task, run.id, run.call)
+        signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     async def aenqueue(self, task: Task, args: Sequence[object], kwargs: Mapping[str, object]) -> TaskResult:
         """See `enqueue`."""
-        call = self._call_of(task, args, kwargs)
-        result_id = await self._start(self._route_to(task).caller, task, call)
-        result = self._first_result(task, result_id, call)
-        await task_enqueued.asend(type(self), task_result=result)
+        run = self._new_run(task, args, kwargs)
+        await self._asave(run)
+        result = self._waiting_result(task, run.id, run.call)
+        await signals.task_enqueued.asend(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
@@ -83,15 +98,15 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
         report = await self._report(self._route_to(task).caller, task, result_id)
         return result_of(task, self.alias, result_id, report)
 
+    def _type_of(self, task: Task) -> str:
+        return name_in_cluster(self.alias, task.module_path)
+
     def _route_to(self, task: Task) -> Route:
-        return _router.route_to(self._options.prefix + task.module_path)
+        return _router.route_to(self._type_of(task))
 
-    def _actor_of(self, task: Task, result_id: str) -> AddressableReference:
-        return AddressableReference.of(self._options.prefix + task.module_path, result_id)
-
-    def _call_of(self, task: Task, args: Sequence[object], kwargs: Mapping[str, object]) -> Call:
+    def _new_run(self, task: Task, args: Sequence[object], kwargs: Mapping[str, object]) -> _NewRun:
         self.validate_task(task)
-        return Call(
+        call = Call(
             args=as_json(args),
             kwargs=as_json(kwargs),
             queue_name=task.queue_name,
@@ -99,37 +114,85 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
             run_after=None if task.run_after is None else task.run_after.isoformat(),
             enqueued=int(time.time() * 1000),
         )
-
-    async def _start(self, caller: ActorCaller, task: Task, call: Call) -> str:
-        """Save a run, and return its id."""
         mark = mark_of(task)
         _tasks_by_mark[mark] = task
         result_id = f"{mark}-{secrets.token_hex(16)}"
-        run_after = task.run_after
-        if run_after is not None and timezone.is_naive(run_after):  # without USE_TZ
-            run_after = timezone.make_aware(run_after, timezone.get_default_timezone())
-        placement = Placement(priority=call["priority"]) | start_options(result_id, after=run_after)
-        arguments = start_arguments(result_id, render_arguments([cast(Json, call)]), placement, waits=False)
-        try:
-            await caller.invoke(self._actor_of(task, result_id), f"{workflow_name(task.queue_name)}$start", arguments)
-        except AddressableNotFound as error:
-            error.add_note(_WHERE_TASKS_ARE)
-            raise
-        except ConnectError as error:
-            error.add_note("`enqueue` needs a running node: start it with `manage.py orbit_serve`.")
-            raise
-        return result_id
+        return _NewRun(task, result_id, call, start_of(self.alias, task.module_path, result_id, call))
 
-    def _first_result(self, task: Task, result_id: str, call: Call) -> TaskResult:
-        return result_of(
-            task, self.alias, result_id, Report(call=call, status="READY", attempts=[], errors=[], ended=0)
-        )
+    def _save(self, run: _NewRun) -> None:
+        route = self._route_to(run.task)
+        route.wait(partial(_send, run.start, route.caller))
+
+    async def _asave(self, run: _NewRun) -> None:
+        await _send(run.start, self._route_to(run.task).caller)
+
+    def _waiting_result(self, task: Task, result_id: str, call: Call, problem: str = "") -> TaskResult:
+        errors = [error_of(problem.partition(":")[0], problem)] if problem else []
+        report = Report(call=call, status="READY", attempts=[], errors=errors, ended=0)
+        return result_of(task, self.alias, result_id, report)
 
     async def _report(self, caller: ActorCaller, task: Task, result_id: str) -> Report:
-        report = await caller.invoke(self._actor_of(task, result_id), "report", ())
+        report = await caller.invoke(AddressableReference.of(self._type_of(task), result_id), "report", ())
         if report is None:
             raise TaskResultDoesNotExist(result_id)
         return cast(Report, report)
+
+
+class OutboxBackend(Backend):
+    """Saves each task in the project's database, in the caller's transaction. Nodes take it from there."""
+
+    _has_orbit_outbox = True
+
+    def get_result(self, result_id: str) -> TaskResult:
+        """See `Backend`. A task that is still in the table needs no node."""
+        task = _task_of(result_id)
+        row = self._find(result_id)  # first, because a row is deleted only after its run is saved
+        if row is None:
+            return super().get_result(result_id)
+        if self._has_local_node(task, row):
+            with suppress(TaskResultDoesNotExist, OrbitError):
+                return super().get_result(result_id)
+        return self._waiting_result(task, result_id, json.loads(row.payload), row.problem)
+
+    async def aget_result(self, result_id: str) -> TaskResult:
+        """See `get_result`."""
+        task = _task_of(result_id)
+        row = await sync_to_async(self._find)(result_id)
+        if row is None:
+            return await super().aget_result(result_id)
+        if self._has_local_node(task, row):
+            with suppress(TaskResultDoesNotExist, OrbitError):
+                return await super().aget_result(result_id)
+        return self._waiting_result(task, result_id, json.loads(row.payload), row.problem)
+
+    def check(self, **_: object) -> Iterator[checks.CheckMessage]:
+        """Yield what `manage.py check` reports."""
+        if not apps.is_installed("orbit_lite.django"):
+            yield checks.Error('OutboxBackend needs "orbit_lite.django" in INSTALLED_APPS.', id="orbit_lite.E001")
+
+    def _save(self, run: _NewRun) -> None:
+        Table().insert(run.id, self.alias, run.task.module_path, run.call)
+
+    async def _asave(self, run: _NewRun) -> None:
+        await sync_to_async(self._save)(run)
+
+    def _find(self, result_id: str) -> Row | None:
+        return Table().find(result_id, self.alias)
+
+    def _has_local_node(self, task: Task, row: Row) -> bool:
+        """Return whether a node in this process may have the run. Asking it also starts the fixture `orbit_node`."""
+        return not row.problem and local_nodes.find(self._type_of(task)) is not None
+
+
+async def _send(start: Start, caller: ActorCaller) -> None:
+    try:
+        await start.save(caller)
+    except AddressableNotFound as error:
+        error.add_note(_WHERE_TASKS_ARE)
+        raise
+    except ConnectError as error:
+        error.add_note("`enqueue` needs a running node: start it with `manage.py orbit_serve`.")
+        raise
 
 
 def _task_of(result_id: object) -> Task:
@@ -148,10 +211,15 @@ def setup(registry: ActorRegistry) -> None:
         django.setup()
     backends = [backend for backend in task_backends.all() if isinstance(backend, Backend)]
     if not backends:
-        raise ConfigurationError('no entry of the setting TASKS has the BACKEND "orbit_lite.django.Backend"')
+        raise ConfigurationError('no entry of the setting TASKS has the BACKEND "orbit_lite.django.OutboxBackend"')
     tasks = declared_tasks()
     if not tasks:
         raise ConfigurationError(f"the project has no task. {_WHERE_TASKS_ARE}")
     for backend in backends:
+        unknown = backend._options.of_tasks.keys() - {task.module_path for task in tasks}
+        if unknown:
+            paths = ", ".join(sorted(map(str, unknown)))
+            raise ConfigurationError(f"TASKS[{backend.alias!r}] has options for no task: {paths}. {_WHERE_TASKS_ARE}")
+        feeder = feed if isinstance(backend, OutboxBackend) else None
         for task in tasks:  # all of them, since `Task.using` may choose any backend
-            registry.register(actor_class(task, backend, backend._options))
+            registry.register(actor_class(task, backend, backend._options, feeder))

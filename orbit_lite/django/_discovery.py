@@ -8,10 +8,10 @@ from hashlib import sha256
 from importlib import import_module
 
 from django.conf import settings
-from django.tasks import Task
 from django.utils.module_loading import autodiscover_modules
 
 from orbit_lite._runtime.program import variables_of
+from orbit_lite.django._interface import Task
 
 
 def declared_tasks() -> list[Task]:

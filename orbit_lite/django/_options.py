@@ -3,54 +3,95 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.core.exceptions import ImproperlyConfigured
 
 from orbit_lite._actors.queues.declaring import Queue
-from orbit_lite._actors.runs.failures import MAX_FAILURES
 from orbit_lite._actors.workflows.declaring import workflow
-from orbit_lite.config import seconds_of
+from orbit_lite._jobs.runs import MAX_FAILURES
+from orbit_lite.config import limit_of, seconds_of
 from orbit_lite.errors import ConfigurationError
 
-_DEFAULTS: Final[Mapping[str, Any]] = {"concurrency": 8, "retries": 0, "backoff": 1.0, "keep": "7d"}
+_TASK_DEFAULTS: Final[Mapping[str, Any]] = {"retries": 0, "backoff": 1.0, "timeout": None, "subprocess": False}
+_DEFAULTS: Final[Mapping[str, Any]] = {"concurrency": 8, "keep": "7d", **_TASK_DEFAULTS, "tasks": {}}
+
+
+def name_in_cluster(alias: str, name: str) -> str:
+    """Return the name that a backend's task or queue has in the cluster."""
+    return name if alias == "default" else f"{alias}.{name}"
+
+
+class TaskOptions(NamedTuple):
+    """The options that a task can have for itself."""
+
+    retries: int
+    backoff: float
+    timeout: float | None
+    subprocess: bool
 
 
 class Options:
     """The options of one backend. Raises ImproperlyConfigured.
 
     Attributes:
-        prefix: begins the names of the backend's tasks and queues in the cluster.
+        of_tasks: by path, the options of the tasks that have their own.
         workflows: by Django's name of each queue, the decorator for the workflow that runs in the queue.
     """
 
     def __init__(self, alias: str, queues: Collection[str], options: Mapping[str, Any]) -> None:
-        self.prefix = "" if alias == "default" else f"{alias}."
         options = {**_DEFAULTS, **options}
         try:
-            _check(queues, options)
-            self.retries: int = options["retries"]
-            self.backoff = seconds_of(options["backoff"], "backoff")
+            _check_queues(queues)
+            _check_names(options, _DEFAULTS)
+            self.of_other_tasks = _task_options(options)
+            self.of_tasks = _options_by_path(options)
             self.workflows = {
-                name: workflow(queue=Queue(self.prefix + name, concurrency=limit), keep=options["keep"])
+                name: workflow(queue=Queue(name_in_cluster(alias, name), concurrency=limit), keep=options["keep"])
                 for name, limit in _limits(queues, options["concurrency"]).items()
             }
         except ConfigurationError as error:
             raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error.message}") from error
 
 
-def _check(queues: Collection[object], options: Mapping[str, Any]) -> None:
+def _check_queues(queues: Collection[object]) -> None:
     if not queues:
         raise ConfigurationError("QUEUES is empty: name each queue, so that the nodes know it")
     for name in queues:
         if not isinstance(name, str) or "$" in name:
             raise ConfigurationError(f"the queue {name!r}: its name must be text without '$'")
+
+
+def _check_names(options: Mapping[str, Any], known: Collection[str]) -> None:
     for name in options:
-        if name not in _DEFAULTS:
-            raise ConfigurationError(f"there is no option {name!r}, only {', '.join(_DEFAULTS)}")
+        if name not in known:
+            raise ConfigurationError(f"there is no option {name!r}, only {', '.join(known)}")
+
+
+def _task_options(options: Mapping[str, Any]) -> TaskOptions:
     retries = options["retries"]
     if type(retries) is not int or not 0 <= retries < MAX_FAILURES:  # so that a result has all its attempts
         raise ConfigurationError(f"retries={retries!r}: must be a whole number from 0 to {MAX_FAILURES - 1}")
+    timeout = limit_of(options["timeout"])
+    if timeout is not None and not timeout > 0:
+        raise ConfigurationError(f"timeout={options['timeout']!r}: must be more than 0, or None")
+    if not isinstance(options["subprocess"], bool):
+        raise ConfigurationError(f"subprocess={options['subprocess']!r}: must be True or False")
+    return TaskOptions(retries, seconds_of(options["backoff"], "backoff"), timeout, options["subprocess"])
+
+
+def _options_by_path(options: Mapping[str, Any]) -> dict[str, TaskOptions]:
+    tasks = options["tasks"]
+    if not isinstance(tasks, Mapping) or not all(isinstance(changes, Mapping) for changes in tasks.values()):
+        raise ConfigurationError('`tasks` has options by path, as in {"shop.tasks.send": {"retries": 3}}')
+    by_path = {}
+    for path, changes in tasks.items():
+        try:
+            _check_names(changes, _TASK_DEFAULTS)
+            by_path[path] = _task_options({**options, **changes})
+        except ConfigurationError as error:
+            raise ConfigurationError(f"the task {path}: {error.message}") from error
+    return by_path
 
 
 def _limits(queues: Collection[str], concurrency: Any) -> dict[str, int | None]:

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, NotRequired, TypedDict
 
 from django.conf import settings
-from django.tasks import Task, TaskResult, TaskResultStatus
-from django.tasks.base import TaskError
 from django.utils import timezone
-from django.utils.json import normalize_json
+from django.utils.functional import Promise
 
-from orbit_lite._actors.scheduled.schedule import moment_of
+from orbit_lite._values.plain import as_builtin
+from orbit_lite.django._interface import Task, TaskError, TaskResult, TaskResultStatus, normalize_json
 
 
 class Call(TypedDict):
@@ -51,7 +51,16 @@ class Report(TypedDict):
 
 def as_json(value: object) -> Any:
     """Return a value as Django says that a task gets it. Raises TypeError or ValueError."""
-    return json.loads(json.dumps(normalize_json(value), allow_nan=False))
+    return json.loads(json.dumps(normalize_json(_translated(value)), allow_nan=False))
+
+
+def _translated(value: object) -> object:
+    """Return a value with texts in place of its lazy translations."""
+    if isinstance(value, (list, tuple)):
+        return [_translated(item) for item in value]
+    if isinstance(value, Mapping):
+        return {_translated(key): _translated(item) for key, item in value.items()}
+    return as_builtin(value) if isinstance(value, Promise) else value
 
 
 def error_of(class_path: str, traceback: str) -> dict[str, str]:
@@ -84,10 +93,12 @@ def result_of(task: Task, alias: str, result_id: str, report: Report) -> TaskRes
 
 def _as_enqueued(task: Task, alias: str, call: Call) -> Task:
     run_after = None if call["run_after"] is None else datetime.fromisoformat(call["run_after"])
-    return replace(task, backend=alias, queue_name=call["queue_name"], priority=call["priority"], run_after=run_after)
+    chosen = {"backend": alias, "queue_name": call["queue_name"], "priority": call["priority"], "run_after": run_after}
+    is_same = all(getattr(task, name) == value for name, value in chosen.items())
+    return task if is_same else replace(task, **chosen)  # Django validates each copy
 
 
 def _moment(time: int) -> datetime:
     """Return a time as `timezone.now()` would have."""
-    moment = moment_of(time, UTC)
+    moment = datetime.fromtimestamp(time / 1000, UTC)
     return moment if settings.USE_TZ else timezone.make_naive(moment, timezone.get_default_timezone())

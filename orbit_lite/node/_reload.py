@@ -84,22 +84,27 @@ class Reloader:
         self.files = ProgramFiles()
         self._has_changed = threading.Event()
         self._has_ended = threading.Event()
+        self._watcher: threading.Thread | None = None
         self._stop: Callable[[], object] = lambda: None
 
     def run(self, serve: Callable[[], None], show: Callable[[ConfigurationError], object]) -> None:
         """Run a node. If its program cannot start, `show` why and wait for a change. Returns when a signal stops it."""
-        watcher = start_thread(self._watch, "reload")
+        self._watcher = start_thread(self._watch, "reload")
         try:
             serve()
         except ConfigurationError as error:
-            self.files.add_failure(error)
             show(error)
-            self._tell(_WAITS)
-        else:
-            if not self._has_changed.is_set():
-                return
+            self.wait_after(error)
+        if self._has_changed.is_set():
+            self._has_ended.set()
+            self._watcher.join()
+
+    def wait_after(self, error: BaseException) -> None:
+        """Wait for a change of a program that cannot start, and then replace the process."""
+        self.files.add_failure(error)
+        self._tell(_WAITS)
         self._has_ended.set()
-        watcher.join()
+        (self._watcher or start_thread(self._watch, "reload")).join()
 
     def on_change(self, stop: Callable[[], object]) -> None:
         """Call this function after a change, from any thread; at once if there has been one."""

@@ -1,21 +1,33 @@
 """The tests that run inside the project; see `test_backend.py`."""
 
 import asyncio
+import os
 import time
 from datetime import UTC, datetime, timedelta
 
+import django
 import pytest
+from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db.backends.sqlite3.base import DatabaseWrapper
-from django.tasks import default_task_backend, signals, task
-from django.tasks.exceptions import TaskResultDoesNotExist, TaskResultMismatch
 from django.test import override_settings
 from django.utils import timezone
+from django.utils.functional import lazy
+from django.utils.translation import gettext_lazy, override
 
-from orbit_lite import AddressableNotFound, ConfigurationError, SerializationError, WorkflowCancelled
+from orbit_lite import (
+    AddressableNotFound,
+    ConfigurationError,
+    InvocationFailed,
+    Jobs,
+    SerializationError,
+    WorkflowCancelled,
+)
+from orbit_lite.actors import ActorRegistry
 from orbit_lite.django import Backend, setup
 from orbit_lite.testing import virtual_time
 from store import tasks
+from store.interface import TaskResultDoesNotExist, TaskResultMismatch, default_task_backend, signals, task
 
 TIMES = ("enqueued_at", "started_at", "last_attempted_at", "finished_at")
 
@@ -221,6 +233,89 @@ async def test_an_operator_retries_and_cancels(node):
     assert ((await after(10, running)).status, running.errors[0].exception_class) == ("FAILED", WorkflowCancelled)
 
 
+def with_options(*works, **options):
+    """Return the settings in which these tasks have their own options."""
+    entry = settings.TASKS["default"] | {"OPTIONS": {"tasks": {work.module_path: options for work in works}}}
+    return override_settings(TASKS=settings.TASKS | {"default": entry})
+
+
+def test_a_task_has_its_own_retries(node):
+    with with_options(tasks.stubborn, retries=2, backoff=0):
+        results = [finished(work.enqueue(3)) for work in (tasks.stubborn, tasks.stubborn_async)]
+    assert [(result.status, result.attempts) for result in results] == [("SUCCESSFUL", 3), ("FAILED", 1)]
+
+
+@pytest.mark.parametrize(
+    ("work", "seconds", "subprocess"), [(tasks.nap, 600, False), (tasks.doze, 2, False), (tasks.doze, 600, True)]
+)
+def test_a_timeout_fails_a_task_and_the_signal_says_so(node, heard, work, seconds, subprocess):
+    with with_options(work, timeout=0.5, retries=1, backoff=0, subprocess=subprocess):
+        result = finished(work.enqueue(seconds))
+        assert [error.exception_class for error in result.errors] == [TimeoutError] * 2
+        while "task_finished" not in heard[result.id]:
+            time.sleep(0.01)
+    [sent] = heard[result.id]["task_finished"]
+    assert (sent["status"], sent["attempts"], sent["errors"][-1][0]) == ("FAILED", 2, TimeoutError)
+
+
+def test_a_task_in_a_worker_has_the_result_of_the_immediate_backend(node, caplog):
+    caplog.set_level("INFO")
+    calls = {tasks.add: [2], tasks.look: ["tea"], tasks.nap: [0], tasks.sell: [], tasks.sell_async: [], tasks.leave: []}
+    with with_options(*calls, tasks.process_id, subprocess=True):
+        assert finished(tasks.process_id.enqueue()).return_value != os.getpid()
+        for work, args in calls.items():
+            ours = finished(work.enqueue(*args))
+            assert facts(ours) == facts(work.using(backend="immediate").enqueue(*args))
+            logged = [line.rpartition("=")[2] for line in caplog.messages if line.startswith(f"Task id={ours.id}")]
+            assert logged == ["RUNNING", ours.status]  # by Django's own receivers
+        assert 'raise SoldOut("no tea")' in finished(tasks.sell.enqueue()).errors[0].traceback
+
+
+def test_a_worker_is_retried_after_a_crash_but_not_after_its_task_has_returned(node, heard):
+    with with_options(tasks.crash, tasks.no_json, subprocess=True, retries=1, backoff=0):
+        assert [error.exception_class for error in finished(tasks.no_json.enqueue()).errors] == [TypeError]
+        crashed = finished(tasks.crash.enqueue())
+    assert [error.exception_class for error in crashed.errors] == [InvocationFailed] * 2
+    assert [sent["status"] for sent in heard[crashed.id]["task_finished"]] == ["FAILED"]
+
+
+async def test_a_deploy_moves_an_open_task_into_a_worker(node):
+    with with_options(tasks.doze):
+        result = await tasks.doze.aenqueue(2)
+        while result.status == "READY":
+            await after(0.01, result)
+    with with_options(tasks.doze, subprocess=True, timeout="5m"):
+        await node.restart(actors=[setup])
+        while not result.is_finished:
+            await after(0.05, result)
+    assert result.status == "SUCCESSFUL"
+
+
+def test_options_for_a_path_that_is_no_task_stop_the_node():
+    with (
+        with_options(task(facts), retries=1),
+        pytest.raises(ConfigurationError, match=r"no task: store\.checks\.facts"),
+    ):
+        setup(ActorRegistry())
+
+
+def test_a_lazy_translation_travels_as_its_text_in_the_callers_language(node):
+    jobs = Jobs("mail")
+
+    @jobs.job
+    def send(anything, subject: str, lines: tuple[str | None, ...]):
+        return [anything, subject, *lines]
+
+    django.setup()
+    node.register(jobs)
+    day = gettext_lazy("Monday")
+    with override("de"):
+        assert finished(tasks.echo.enqueue({day: [day]})).return_value == [[{"Montag": ["Montag"]}], {}]
+        assert send.launch_sync({"day": day}, day, (day,)).result() == [{"day": "Montag"}, "Montag", "Montag"]
+    with pytest.raises(SerializationError):
+        send.launch_sync(lazy(int, int)(), "", ())
+
+
 @pytest.mark.parametrize(
     "entry",
     [
@@ -228,6 +323,11 @@ async def test_an_operator_retries_and_cancels(node):
         {"QUEUES": ["a$b"]},
         {"OPTIONS": {"RETRIES": 1}},
         {"OPTIONS": {"retries": 10}},
+        {"OPTIONS": {"timeout": 0}},
+        {"OPTIONS": {"subprocess": "no"}},
+        {"OPTIONS": {"tasks": ["a.b"]}},
+        {"OPTIONS": {"tasks": {"a.b": {"keep": "1d"}}}},
+        {"OPTIONS": {"tasks": {"a.b": {"retries": -1}}}},
         {"OPTIONS": {"keep": "long"}},
         {"OPTIONS": {"concurrency": 0}},
         {"OPTIONS": {"concurrency": {"mail": 1}}},

@@ -1,3 +1,5 @@
+from store.interface import PACKAGE
+
 SECRET_KEY = "test"
 INSTALLED_APPS = ["orbit_lite.django", "store"]
 # A file, because Django never closes a connection to a database in memory.
@@ -6,5 +8,5 @@ QUEUES = ["default", "slow mail"]
 TASKS = {
     "default": {"BACKEND": "orbit_lite.django.Backend", "QUEUES": QUEUES, "OPTIONS": {"concurrency": {"slow mail": 1}}},
     "patient": {"BACKEND": "orbit_lite.django.Backend", "OPTIONS": {"retries": 2, "backoff": "1h", "keep": "1d"}},
-    "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend", "QUEUES": QUEUES},
+    "immediate": {"BACKEND": f"{PACKAGE}.backends.immediate.ImmediateBackend", "QUEUES": QUEUES},
 }

@@ -1,10 +1,14 @@
 import asyncio
+import logging
+import os
 import sys
 import threading
+import time
 
 from asgiref.sync import sync_to_async
 from django.db import connection
-from django.tasks import task
+
+from store.interface import task
 
 
 class SoldOut(Exception):
@@ -83,3 +87,36 @@ async def meet():
 @task
 def pad(length):
     return "x" * length
+
+
+@task
+def note(text):
+    with open("notes", "a", encoding="utf-8") as file:
+        file.write(f"{text}\n")
+
+
+@task
+def doze(seconds):
+    time.sleep(seconds)
+
+
+@task
+def process_id():
+    return os.getpid()
+
+
+@task
+def crash():
+    os._exit(9)
+
+
+@task
+def count_queries():
+    add.func(1)
+    return len(connection.queries)
+
+
+@task
+def warn():
+    logging.getLogger("django.mail").warning("a line of Django")
+    logging.getLogger("store").warning("the last line")

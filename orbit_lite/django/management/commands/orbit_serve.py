@@ -1,24 +1,35 @@
-"""`manage.py orbit_serve`: `orbit-lite serve` for the project's tasks."""
+"""`manage.py orbit_serve`: `orbit-lite serve` for the project's tasks and jobs."""
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
+import traceback
 from argparse import ArgumentParser, Namespace
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
 from django.conf import settings
 from django.core.management.base import BaseCommand
 
+from orbit_lite._system.processes import allow_restarts, own_command
 from orbit_lite.cli._node.serve import options_for_project
-from orbit_lite.cli.main import main
-from orbit_lite.django._discovery import declared_tasks
+from orbit_lite.cli.main import _run
+from orbit_lite.django._groups import declared_groups
+from orbit_lite.django.apps import uses_backend
+from orbit_lite.node._reload import Reloader
+
+#: With this variable the command does nothing; see `_reaches_command`.
+_TRIAL = "_ORBIT_RELOAD_TRIAL"
 
 
 class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
     help = (
-        "Runs a node for the project's tasks. It takes all options of `orbit-lite serve`. Unless they name a folder, "
-        "a database or a cluster, the node keeps its data in the folder tasks.orbit."
+        "Runs a node for the project's tasks and jobs. It takes all options of `orbit-lite serve`. Unless they name "
+        "a folder, a database or a cluster, the node keeps its data in the folder tasks.orbit."
     )
 
     def create_parser(self, prog_name: str, subcommand: str, **options: Any) -> ArgumentParser:
@@ -34,10 +45,49 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
         parser.parse_args = parse_args
         return cast(ArgumentParser, parser)
 
+    def execute(self, *args: str, **options: Any) -> None:
+        """Run Django's checks, and `handle`. With `--reload`, wait for a change if the project cannot be loaded."""
+        if _TRIAL in os.environ:
+            return
+        self._reloader = Reloader(partial(print, file=sys.stderr), _reaches_command)
+        try:
+            super().execute(*args, **options)
+        except Exception as error:
+            if "--reload" not in args:
+                raise
+            allow_restarts()
+            traceback.print_exc()
+            self._reloader.wait_after(error)
+
     def handle(self, *args: str, **_: object) -> None:
         """Serve until the node is stopped."""
-        declared_tasks()  # a module may use the ORM when it is imported, which Django forbids in an event loop
+        # Import the modules now: they may use the ORM, which Django forbids in an event loop.
+        setups = partial(_setups, groups=declared_groups(), has_tasks=_has_tasks())
         folder = Path(getattr(settings, "BASE_DIR", ""), "tasks.orbit")
-        status = main(["serve", *args, *options_for_project(args, lambda _: ["orbit_lite.django:setup"], folder)])
+        status = _run(["serve", *args, *options_for_project(args, setups, folder)], self._reloader)
         if status:
             raise SystemExit(status)  # `serve` has said why
+
+
+def _has_tasks() -> bool:
+    if not uses_backend():
+        return False
+    from orbit_lite.django._discovery import declared_tasks  # noqa: PLC0415  # Django 5.2 may lack its package
+
+    return bool(declared_tasks())
+
+
+def _setups(chosen: Sequence[str], *, groups: Collection[str], has_tasks: bool) -> list[str]:
+    """Return the setup functions that the node needs besides the user's `--actors`."""
+    setups = []
+    if has_tasks or not (groups or chosen):  # if there is nothing to host, it says what is missing
+        setups.append("orbit_lite.django:setup")
+    if groups and not any(entry in groups for entry in chosen):
+        setups.append("orbit_lite.django:setup_jobs")
+    return [entry for entry in setups if entry not in chosen]
+
+
+def _reaches_command() -> bool:
+    """Return whether a new process would reach this command. Django first loads settings and models, and may exit."""
+    trial = subprocess.run(own_command(), env=os.environ | {_TRIAL: "1"}, stdin=subprocess.DEVNULL, check=False)  # noqa: S603
+    return trial.returncode == 0

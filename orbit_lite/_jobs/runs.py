@@ -1,0 +1,192 @@
+"""A run of one step, for a front end that has its own idea of a job, as Django has. Times are Unix milliseconds.
+
+The run's id is the key of its actor. Callers use `Start`, the actor uses `report`, and the step uses the rest.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, cast
+
+from orbit_lite._actors.call import current_call
+from orbit_lite._actors.ports import ActorCaller
+from orbit_lite._actors.reference import ActorContext
+from orbit_lite._actors.runs.failures import MAX_FAILURES, Failure, class_path
+from orbit_lite._actors.runs.links import Placement
+from orbit_lite._actors.runs.reading import saved_failures, saved_run, saved_steps
+from orbit_lite._actors.runs.rows import RunRow, StepRow
+from orbit_lite._actors.runs.states import RunState, StepState
+from orbit_lite._actors.stalls.subprocesses import in_subprocess
+from orbit_lite._actors.threads import NotBegun, StepJobs, current_step
+from orbit_lite._actors.workflows.activation.host import RunHost
+from orbit_lite._actors.workflows.execution.step_calls import StepCall
+from orbit_lite._actors.workflows.launching import start_options
+from orbit_lite._actors.workflows.messages import start_arguments
+from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
+from orbit_lite._values.arguments import parse_arguments, render_arguments
+from orbit_lite.model import AddressableReference, Json
+
+__all__ = [
+    "MAX_FAILURES",
+    "Failure",
+    "NotBegun",
+    "RunReport",
+    "RunState",
+    "Start",
+    "call_in_worker",
+    "check_result",
+    "class_path",
+    "earlier_failures",
+    "earlier_failures_sync",
+    "has_timed_out",
+    "is_last_attempt",
+    "now",
+    "report",
+]
+
+
+class Start:
+    """A run that is checked, and not yet saved. Raises OrbitError, as for arguments that are too large."""
+
+    def __init__(
+        self,
+        actor_type: str,
+        workflow: str,
+        run_id: str,
+        args: Sequence[Json],
+        *,
+        priority: int,
+        after: datetime | None,
+    ) -> None:
+        arguments = check_size(render_arguments(args), "the arguments of a run")
+        placement = Placement(priority=priority) | start_options(run_id, after=after)
+        self._actor = AddressableReference.of(actor_type, run_id)
+        self._method = f"{workflow}$start"
+        self._arguments = start_arguments(run_id, arguments, placement, waits=False)
+
+    async def save(self, caller: ActorCaller) -> None:
+        """Create the run, unless it exists. Raises OrbitError."""
+        await caller.invoke(self._actor, self._method, self._arguments)
+
+
+# ---------------------------------------------------------------- in the run's actor
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunReport:
+    """What is saved of a run.
+
+    Attributes:
+        args: None if they were too large to keep beside the result.
+        is_working: it waits neither in its queue nor for a retry.
+        began: when the attempt began that is under way; 0 if there is none.
+        ended: 0 while the run is open.
+    """
+
+    status: RunState
+    args: list[Json] | None
+    result: Any
+    problem: str
+    failures: list[Failure]
+    is_working: bool
+    began: int
+    ended: int
+
+
+async def report(context: ActorContext) -> RunReport | None:
+    """Return the report of an actor's run, or None if there is no such run."""
+    host = _host_of(context)
+    await host.saved()
+    run, step, failures = await _saved_rows(host)
+    if run is None:
+        return None
+    is_working = False
+    began = 0
+    if run.status is RunState.RUNNING and step is not None and step.due <= host.now():
+        is_working = True
+        if step.status is not StepState.FAILED:  # else the attempt is among the failures
+            began = max(step.began, step.due, run.retried)
+    return RunReport(
+        status=run.status,
+        args=parse_arguments(run.arguments) if run.arguments else None,
+        result=json.loads(run.result) if run.status is RunState.COMPLETED else None,
+        problem=run.problem,
+        failures=failures,
+        is_working=is_working,
+        began=began,
+        ended=run.ended,
+    )
+
+
+def now(context: ActorContext) -> int:
+    """Return the time by the clock that dates an actor's run."""
+    return _host_of(context).now()
+
+
+def _host_of(context: ActorContext) -> RunHost:
+    return cast(RunHost, context._runs().host)
+
+
+async def _saved_rows(host: RunHost) -> tuple[RunRow | None, StepRow | None, list[Failure]]:
+    """Return an actor's run, its step, and the step's failed attempts."""
+    reference = host.reference
+    run = await saved_run(host.records, reference, str(reference.key.value))
+    if run is None:
+        return None, None, []
+    steps = [step async for step in saved_steps(host.records, reference, run) if step.is_work]
+    if not steps:
+        return run, None, []
+    return run, steps[0], await saved_failures(host.records, reference, run, steps[0])
+
+
+# ---------------------------------------------------------------- in the run's step
+
+
+def is_last_attempt() -> bool:
+    """Return whether the step has no retry left."""
+    return cast(StepJobs, current_step.get()).is_last
+
+
+def has_timed_out() -> bool:
+    """Return whether the attempt's time limit has passed. In a worker it never has, since that ends the worker."""
+    step = current_step.get()
+    return step is not None and step.limit.expired()
+
+
+async def earlier_failures(context: ActorContext) -> list[Failure]:
+    """Return the failed attempts of the step."""
+    if _is_first_attempt():
+        return []
+    _, _, failures = await _saved_rows(_host_of(context))
+    return failures
+
+
+def earlier_failures_sync(context: ActorContext) -> list[Failure]:
+    """`earlier_failures` for the step's thread."""
+    if _is_first_attempt():
+        return []
+    return asyncio.run_coroutine_threadsafe(earlier_failures(context), _host_of(context).loop).result()
+
+
+def _is_first_attempt() -> bool:
+    _, number = cast(StepCall, current_call.get()).source
+    return number == 1
+
+
+async def call_in_worker(function: Callable[[], Any]) -> Any:
+    """Call a function in a worker process, for a step that has had no effect so far.
+
+    Raises NotBegun if the node drains before a worker is free. The step must let that pass.
+    """
+    in_worker = in_subprocess(function)
+    cast(StepJobs, current_step.get()).function = in_worker
+    return await in_worker()
+
+
+def check_result(value: object, what: str) -> None:
+    """Raise SerializationError if the run could not save a value."""
+    text_of(value, None, what)

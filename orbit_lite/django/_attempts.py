@@ -1,0 +1,169 @@
+"""One attempt at a task, with Django's signals around it. An exception of a signal's receiver is only logged.
+
+It knows no actor, so it runs alike on a thread, in the node's event loop, and in a worker process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass, fields, replace
+from functools import partial
+from inspect import iscoroutinefunction
+from typing import Any
+
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
+
+from orbit_lite._jobs import runs
+from orbit_lite._runtime.django import close_connections
+from orbit_lite.django._interface import Task, TaskContext, TaskResult, signals
+from orbit_lite.django._results import Attempt, Report, as_json, error_of, result_of
+from orbit_lite.telemetry._tracebacks import traceback_text
+
+
+@dataclass(kw_only=True)
+class TaskAttempt:
+    """Each of its `run` methods returns the result of the step.
+
+    Attributes:
+        sender: the class of the backend, whose name in `TASKS` is `alias`.
+        report: its last attempt is this attempt.
+        is_last: no retry is left.
+        has_returned: the task has returned. If its value cannot be saved, a retry would only repeat its effect.
+    """
+
+    task: Task
+    sender: type
+    alias: str
+    result_id: str
+    report: Report
+    is_last: bool
+    has_returned: bool = False
+
+    def run_here(self) -> Attempt:
+        """Run a `def` task on this thread."""
+        started = self._result("RUNNING")
+        signals.task_started.send_robust(self.sender, task_result=started)
+        try:
+            result = self._succeed(_call(started))
+        except (Exception, SystemExit) as error:
+            if self._is_final:  # inside `except`, where Django's own receiver looks for the exception
+                signals.task_finished.send_robust(self.sender, task_result=self._fail(error))
+            raise
+        signals.task_finished.send_robust(self.sender, task_result=result)
+        return self.report["attempts"][-1]
+
+    async def run_in_loop(self) -> Attempt:
+        """Run an `async def` task."""
+        started = self._result("RUNNING")
+        async with _own_thread():
+            await signals.task_started.asend_robust(self.sender, task_result=started)
+            try:
+                result = self._succeed(await _call(started))
+            except (Exception, SystemExit, asyncio.CancelledError) as error:
+                await self._tell_failure(error)
+                raise
+            await signals.task_finished.asend_robust(self.sender, task_result=result)
+        return self.report["attempts"][-1]
+
+    async def run_in_worker(self) -> Attempt:
+        """Run any task in a worker process, which sends the signals for as long as it lives."""
+        try:
+            attempt: Attempt = await runs.call_in_worker(_InWorker(self))
+        except _TaskFailed as failed:
+            failure, self.has_returned = failed.args
+        except runs.NotBegun:
+            raise
+        except (Exception, asyncio.CancelledError) as error:
+            async with _own_thread():
+                await self._tell_failure(error)
+            raise
+        else:
+            return attempt
+        raise failure  # outside `except`, so that it keeps its own context
+
+    @property
+    def _is_final(self) -> bool:
+        return self.is_last or self.has_returned
+
+    async def _tell_failure(self, error: BaseException) -> None:
+        if isinstance(error, asyncio.CancelledError):
+            if not runs.has_timed_out():  # an operator has cancelled the run, or another node goes on with it
+                return
+            error = _timeout().with_traceback(error.__traceback__)
+        if self._is_final:
+            await signals.task_finished.asend_robust(self.sender, task_result=self._fail(error))
+
+    def _succeed(self, value: object) -> TaskResult:
+        """Return the result of a task that has returned.
+
+        Raises TypeError or ValueError if its value is no JSON, SerializationError if the value is too large, and
+        TimeoutError if it comes too late.
+        """
+        if not iscoroutinefunction(self.task.func) and runs.has_timed_out():  # nothing could stop its thread
+            raise _timeout()
+        self.has_returned = True
+        attempt = self.report["attempts"][-1]
+        attempt["value"] = as_json(value)
+        runs.check_result(attempt, "the task's return value")  # before `task_finished` reports a success
+        return self._result("SUCCESSFUL")
+
+    def _fail(self, error: BaseException) -> TaskResult:
+        """Return the result of a task that has raised."""
+        self.report["errors"].append(error_of(runs.class_path(error), traceback_text(error)))
+        return self._result("FAILED")
+
+    def _result(self, status: str) -> TaskResult:
+        self.report["status"] = status
+        if status != "RUNNING":
+            self.report["ended"] = max(int(time.time() * 1000), self.report["attempts"][-1]["began"])
+        return result_of(self.task, self.alias, self.result_id, self.report)
+
+
+def _call(result: TaskResult) -> Any:
+    context = [TaskContext(task_result=result)] if result.task.takes_context else []
+    return result.task.func(*context, *result.args, **result.kwargs)
+
+
+def _timeout() -> TimeoutError:
+    return TimeoutError("the task did not end within its timeout")
+
+
+class _TaskFailed(Exception):
+    """The worker has seen the failure, and sent its signal. Its arguments: the exception, and `has_returned`."""
+
+
+class _InWorker:
+    """An attempt on its way to a worker."""
+
+    def __init__(self, attempt: TaskAttempt) -> None:
+        task = attempt.task
+        self.__qualname__ = task.module_path  # messages show it
+        self._attempt = replace(attempt, task=None)
+        # Django would pickle only the function's path. Then the import of its module would count as the task's time.
+        self._make_task = partial(type(task), **{field.name: getattr(task, field.name) for field in fields(task)})
+
+    def __call__(self) -> Attempt:
+        attempt = replace(self._attempt, task=self._make_task())
+        try:
+            return asyncio.run(attempt.run_in_loop()) if iscoroutinefunction(attempt.task.func) else attempt.run_here()
+        except (Exception, SystemExit) as error:  # noqa: BLE001  # the node raises it
+            raise _TaskFailed(error, attempt.has_returned) from None
+
+
+@asynccontextmanager
+async def _own_thread() -> AsyncIterator[None]:
+    """Give the block its own thread for `sync_to_async` and the ORM, as Django does for an ASGI request.
+
+    Signals need that thread, too. If it were shared, a slow query would hold up the async tasks of all queues.
+    """
+    stack = AsyncExitStack()
+    await stack.enter_async_context(ThreadSensitiveContext())
+    try:
+        yield
+    finally:
+        await asyncio.shield(sync_to_async(close_connections)())
+        # asgiref 3.9 blocks the loop here until the thread is idle. So a cancelled wait leaves it to the collector.
+        await stack.aclose()

@@ -1,0 +1,35 @@
+"""Finds a project's groups of jobs. This needs neither Django's tasks nor a backend."""
+
+from __future__ import annotations
+
+import sys
+
+import django
+from django.apps import apps
+from django.utils.module_loading import autodiscover_modules
+
+from orbit_lite._jobs.group import Jobs
+from orbit_lite._runtime.program import variables_of
+from orbit_lite.actors import ActorRegistry
+
+__all__ = ["setup_jobs"]
+
+
+def declared_groups() -> dict[str, Jobs]:
+    """Import each application's `tasks`, and return its groups that have a job, by their names for `--actors`."""
+    autodiscover_modules("tasks")
+    groups = {}
+    for application in apps.get_app_configs():
+        module = f"{application.name}.tasks"
+        for name, value in variables_of(sys.modules.get(module)).items():
+            if issubclass(type(value), Jobs) and value._definitions:  # `isinstance` would evaluate lazy objects
+                groups[f"{module}:{name}"] = value
+    return groups
+
+
+def setup_jobs(registry: ActorRegistry) -> None:
+    """The setup function that hosts the `Jobs` in the `tasks.py` of each installed application."""
+    if not apps.ready:
+        django.setup()
+    for group in declared_groups().values():
+        registry.register(group)

@@ -1,0 +1,276 @@
+"""The tests of `OutboxBackend` that run inside the project; see `test_outbox.py`."""
+
+import asyncio
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from datetime import timedelta
+
+import django
+import pytest
+from asgiref.sync import async_to_sync
+from django.apps import apps
+from django.core.management import call_command
+from django.db import connections, transaction
+from django.utils import timezone
+
+from orbit_lite import AddressableNotFound, OrbitNode, OverloadedError, SerializationError
+from orbit_lite._jobs.runs import Start
+from orbit_lite.django import _feeder, setup
+from orbit_lite.django._table import Table
+from orbit_lite.testing import MemoryNode
+from store import tasks
+from store.checks import finished
+from store.interface import TaskResultDoesNotExist, signals, task
+
+django.setup()
+call_command("migrate", database="outbox", verbosity=0)
+rows = apps.get_model("orbit_lite", "PendingTask").objects.db_manager("outbox")
+connection = connections["outbox"]
+
+
+@pytest.fixture(autouse=True)
+def _empty_table():
+    rows.all().delete()
+    yield
+    connections.close_all()
+
+
+@pytest.fixture
+def started():
+    """The id of each attempt."""
+    ids = []
+
+    def receive(task_result, **_):
+        ids.append(task_result.id)
+
+    signals.task_started.connect(receive)
+    yield ids
+    signals.task_started.disconnect(receive)
+
+
+@contextmanager
+def running(make_node=lambda: MemoryNode(actors=[setup])):
+    is_up = threading.Event()
+    must_stop = threading.Event()
+
+    async def serve():
+        async with make_node():
+            is_up.set()
+            await asyncio.to_thread(must_stop.wait)
+
+    with ThreadPoolExecutor() as pool:
+        serving = pool.submit(asyncio.run, serve())
+        try:
+            wait_until(lambda: is_up.is_set() or serving.done())
+            yield
+        finally:
+            must_stop.set()
+            serving.result()
+
+
+def wait_until(condition):
+    while not condition():
+        time.sleep(0.02)
+
+
+def elsewhere(function):
+    """Call a function with another connection."""
+    with ThreadPoolExecutor(1) as pool:
+        outcome = pool.submit(function)
+        pool.submit(connections.close_all)
+    return outcome.result()
+
+
+def test_the_migration_makes_the_model():
+    call_command("makemigrations", check=True, dry_run=True)
+
+
+def test_a_task_waits_in_the_table_for_any_kind_of_node():
+    args = ["\0 zwölf 🍵 %s \\", {"b": 1e100, "a": 2**70}]
+    result = tasks.echo.enqueue(*args)
+    assert tasks.echo.get_result(result.id) == result
+    assert result.status == "READY"
+    with running(lambda: OrbitNode(actors=[setup], port=0)):
+        wait_until(lambda: not rows.exists())
+        assert repr(finished(result).return_value) == repr([args, {}])
+    wait_until(lambda: "Django's outbox" not in [thread.name for thread in threading.enumerate()])
+
+
+def test_reading_a_result_starts_the_fixture(orbit_node):
+    orbit_node.register(setup)
+    assert finished(tasks.add.using(backend="patient").enqueue(1)).return_value == [2]
+
+
+def test_a_task_begins_after_its_commit_and_never_after_a_rollback(started):
+    with running():
+        with transaction.atomic("outbox"):
+            kept = tasks.add.enqueue(1)
+            with transaction.atomic("outbox"):
+                dropped = tasks.add.enqueue(2)
+                transaction.set_rollback(True, "outbox")
+            time.sleep(0.3)
+            assert (tasks.add.get_result(kept.id).status, started) == ("READY", [])
+        finished(kept)
+        with pytest.raises(TaskResultDoesNotExist):
+            dropped.refresh()
+    assert started == [kept.id]
+
+
+@pytest.mark.skipif(connection.vendor == "sqlite", reason="SQLite has one writer at a time")
+def test_an_open_transaction_holds_up_no_other_task(caplog):
+    tasks.add.enqueue(0)
+    with transaction.atomic("outbox"):
+        slow = tasks.add.enqueue(1)
+        elsewhere(lambda: [tasks.add.enqueue(number) for number in range(20)])
+        with running():
+            wait_until(lambda: rows.count() == 1)
+    with running():
+        assert finished(slow).return_value == [2]
+    assert "outbox" not in caplog.text
+
+
+def test_async_code_and_tasks_enqueue():
+    async def forward():
+        result = await tasks.forward.aenqueue(4)
+        while not result.is_finished:
+            await result.arefresh()
+        return result.return_value
+
+    with running():
+        assert finished(tasks.add.get_result(async_to_sync(forward)())).return_value == [5]
+
+
+def test_wrong_arguments_leave_no_row_and_spare_the_transaction():
+    with transaction.atomic("outbox"):
+        with pytest.raises(SerializationError, match="past the limit of 900,000"):
+            tasks.echo.enqueue("ä" * 450_000)
+        with pytest.raises(SerializationError, match="surrogate"):
+            tasks.echo.enqueue("\ud800")
+        with pytest.raises(TypeError):
+            tasks.echo.enqueue(object())
+        largest = tasks.note.enqueue("ä" * 449_900)
+    assert rows.count() == 1
+    with running():
+        assert finished(largest).status == "SUCCESSFUL"
+
+
+def test_rows_that_cannot_start_are_reported_and_hold_up_no_other(caplog):
+    with transaction.atomic("outbox"):
+        unknown = [task(wait_until, priority=100).enqueue(number) for number in range(100)]
+        damaged = tasks.sell.enqueue()
+        rows.filter(result_id=damaged.id).update(payload="{")
+        good = tasks.add.enqueue(1)
+    with running():
+        assert finished(good).return_value == [2]
+        wait_until(lambda: not rows.filter(problem="").exists())
+        assert rows.count() == 101
+        unknown[0].refresh()
+        assert (unknown[0].status, unknown[0].errors[0].exception_class) == ("READY", AddressableNotFound)
+        reported = {record.args[0] for record in caplog.records if record.levelname == "ERROR"}
+        assert reported == {"store.outbox_checks.wait_until", "store.tasks.sell"}
+        rows.filter(result_id=unknown[0].id).update(task_path="store.tasks.add")  # as if it were deployed
+        wait_until(lambda: rows.count() == 100)
+
+
+def test_a_row_that_outlives_the_start_of_its_run_starts_no_second_run(started):
+    result = tasks.add.enqueue(1)
+    row = rows.get()
+    with running():
+        finished(result)
+        wait_until(lambda: not rows.exists())
+        row.save()
+        wait_until(lambda: not rows.exists())
+        last = finished(tasks.add.enqueue(2))
+    assert started == [result.id, last.id]
+
+
+def test_the_claim_of_a_killed_node_expires():
+    result = tasks.add.enqueue(1)
+    assert len(Table().claim(10, 0.5, ())) == 1
+    with running():
+        assert finished(result).return_value == [2]
+
+
+def test_nodes_share_the_rows(started, monkeypatch):
+    monkeypatch.setattr(_feeder, "_CLAIM", 600)
+    with running(), running():  # they have no runs in common, so only the claims keep them apart
+        with transaction.atomic("outbox"):
+            ids = [tasks.add.enqueue(number).id for number in range(100)]
+        wait_until(lambda: set(started) == set(ids))
+    assert len(started) == 100
+
+
+def test_a_start_that_hangs_or_is_refused_loses_nothing(monkeypatch):
+    save = Start.save
+    faults = ["refuse", "hang"]
+
+    async def save_with_faults(start, caller):
+        fault = faults.pop() if faults else None
+        if fault == "hang":
+            await asyncio.Event().wait()
+        if fault == "refuse":
+            raise OverloadedError("too busy")
+        await save(start, caller)
+
+    monkeypatch.setattr(Start, "save", save_with_faults)
+    hanging, refused = tasks.add.enqueue(1), tasks.add.enqueue(2)
+    with running():
+        assert (finished(refused).return_value, refused.errors) == ([3], [])
+    assert rows.filter(result_id=hanging.id).exists()
+
+
+def test_urgent_rows_go_first_and_old_claims_get_half():
+    old = [tasks.add.enqueue(number).id for number in range(4)]
+    Table().claim(4, -1, ())
+    new = [tasks.add.using(priority=priority).enqueue(1).id for priority in (-1, 0, 5, 0)]
+    assert [row.result_id for row in Table().claim(4, 600, ())] == [*old[:2], new[2], new[1]]
+
+
+def test_a_delayed_task_begins_no_earlier():
+    due = timezone.now() + timedelta(seconds=1)
+    with running():
+        assert finished(tasks.add.using(run_after=due).enqueue(1)).started_at >= due
+
+
+def test_a_node_waits_for_the_migration(caplog):
+    call_command("migrate", "orbit_lite", "zero", database="outbox", verbosity=0)
+    with running():
+        wait_until(lambda: "is its database up and migrated?" in caplog.text)
+        call_command("migrate", database="outbox", verbosity=0)
+        assert finished(tasks.add.enqueue(1)).return_value == [2]
+
+
+def work_of_a_round():
+    """Return what the database does for one round of a node, by its own count."""
+
+    def count(statement):
+        with connection.cursor() as cursor:
+            cursor.execute(statement)
+            return sum(int(row[-1]) for row in cursor.fetchall())
+
+    steps = []
+    counter = {
+        "sqlite": lambda: len(steps),
+        "mysql": lambda: count("show session status like 'Handler_read%'"),
+        "postgresql": lambda: count("select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables"),
+    }[connection.vendor]
+    table = Table()
+    with transaction.atomic("outbox"):
+        if connection.vendor == "sqlite":
+            connection.connection.set_progress_handler(lambda: steps.append(1), 10)
+        before = counter()
+        assert table.has_due_rows()
+        table.delete(table.claim(32, 5, ()))
+        work = counter() - before
+    connection.close()
+    return work
+
+
+def test_a_round_costs_the_same_under_any_backlog():
+    work = []
+    for numbers in (range(2_000), range(2_000, 20_000)):
+        rows.bulk_create((rows.model(result_id=number, due=number % 2 << 50) for number in numbers), batch_size=1_000)
+        work.append(work_of_a_round())
+    assert 0 < work[1] <= 1.1 * work[0]
