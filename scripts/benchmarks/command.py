@@ -22,6 +22,7 @@ from benchmarks.actors.burst import burst
 from benchmarks.actors.commit import commit, cost, release, stages
 from benchmarks.actors.durable import durable, many, records, state_in_database, transactions
 from benchmarks.actors.live import live
+from benchmarks.actors.outbox import outbox
 from benchmarks.actors.queued_jobs import queued_jobs
 from benchmarks.actors.queues import queues
 from benchmarks.actors.rows import rows
@@ -107,6 +108,7 @@ SCENARIOS = {
     "steps": steps,
     "jobs": queued_jobs,
     "tasks": tasks,
+    "django": outbox,
     "state": state_in_database,
     "failover": failover,
     "containers": containers,

@@ -132,6 +132,7 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     "queues": (("figure", "ratio, or MiB", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "jobs": tuple((metric, heading, 1) for metric, heading in queued_jobs.METRICS.items()),
     "tasks": tuple((metric, heading, 1) for metric, heading in tasks.METRICS.items()),
+    "django": (("ms", "ms", 2),),
     "live": (("figure", "ratio", 2), ("ours", "measured", 0), ("theirs", "against", 0)),
     "rows": (("figure", "ratio, or MiB", 2), ("ours_us", "CPU µs", 1), ("theirs_us", "against, µs", 1)),
     "scaling": (

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from benchmarks import headline
-from benchmarks.actors import actors, burst, durable, live, queued_jobs, queues, shards, steps, tasks, workflows
+from benchmarks.actors import actors, burst, durable, live, outbox, queued_jobs, queues, shards, steps, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import containers, distance, etcd, failover, raft
 from benchmarks.network import balancing, costs, drop_in, first_reply, memory, stream, telemetry, tls, unary
@@ -152,6 +152,15 @@ TABLES = {
             tasks.FULL_START,
             tasks.EMPTY_START,
             "start_ms",
+        ),
+    ),
+    "django": (
+        *(
+            Figure(f"{case}, ms", outbox.SCENARIO, case, "ms", (outbox.PEER,))
+            for case in (outbox.ENQUEUE, outbox.START, outbox.IDLE)
+        ),
+        _against(
+            f"{outbox.LARGE_BACKLOG} ÷ of 2,000", outbox.SCENARIO, outbox.LARGE_BACKLOG, outbox.SMALL_BACKLOG, "ms"
         ),
     ),
     "failover": (

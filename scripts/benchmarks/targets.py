@@ -6,7 +6,20 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import chain
 
-from benchmarks.actors import actors, burst, commit, durable, live, queues, rows, shards, steps, tasks, workflows
+from benchmarks.actors import (
+    actors,
+    burst,
+    commit,
+    durable,
+    live,
+    outbox,
+    queues,
+    rows,
+    shards,
+    steps,
+    tasks,
+    workflows,
+)
 from benchmarks.cluster import containers, distance, failover, join
 from benchmarks.network import balancing, costs, drop_in, first_reply, links, slow_streams, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
@@ -158,6 +171,11 @@ def _workflow_targets() -> Iterator[Target]:
         yield Target(f"CPU of {tasks.JOB}, against {other}", job_cpu, required, goal, more=False)
     start = against(tasks.SCENARIO, tasks.FULL_START, tasks.EMPTY_START, "start_ms")
     yield Target(f"{tasks.FULL_START}, against {tasks.EMPTY_START}", start, 2, 2, more=False)
+    for case, required, goal in ((outbox.ENQUEUE, 1.0, 0.5), (outbox.START, 0.5, 0.1)):
+        beside_peer = times(outbox.SCENARIO, case, "ms", theirs=outbox.PEER)
+        yield Target(f"{case}, against {outbox.PEER}", beside_peer, required, goal, more=False)
+    per_row = against(outbox.SCENARIO, outbox.LARGE_BACKLOG, outbox.SMALL_BACKLOG, "ms")
+    yield Target(f"{outbox.LARGE_BACKLOG}, against 2,000", per_row, 1.0, more=False)
     for case in (burst.case(nodes, work) for nodes in workflows.CLUSTERS for work in burst.RUNS):
         yield Target(f"burst on {case}: failures", value(burst.BURST, case, "failed"), 0, 0, more=False, unit="runs")
         yield Target(f"burst on {case}: rate", value(burst.BURST, case, "rate"), 0.6, 0.9)

@@ -20,6 +20,7 @@ from benchmarks.actors import (
     durable,
     durable_side,
     live,
+    outbox,
     postgres,
     queued_jobs,
     queued_jobs_side,
@@ -236,6 +237,20 @@ def test_a_quick_run_of_rows_measures_all_its_targets() -> None:
         run.end()
     measured = [each.target.name for each in targets.verdicts(run.results) if each.found is not None]
     assert measured == [*(case.text for case in rows.CASES), rows.MEMORY]
+
+
+@pytest.mark.bench
+@pytest.mark.slow
+def test_a_quick_run_of_django_measures_all_its_targets():
+    run = Run((Contender(OURS, OURS),), repeats=1, quick=True)
+    try:
+        for _, step in outbox.outbox(run):
+            step()
+    finally:
+        run.end()
+    if run.results.notes:
+        pytest.skip(run.results.notes[outbox.SCENARIO, OURS])
+    assert sum(each.found is not None for each in targets.verdicts(run.results)) == 3
 
 
 @pytest.mark.slow
