@@ -1,1 +1,1 @@
-"""A Django project whose view starts a task once its transaction has committed."""
+"""A Django project whose view saves a user and a task in one transaction."""

@@ -1,6 +1,6 @@
 """Run `python -m django test signup --settings signup.settings` in the folder above.
 
-On a node, a task has a database connection of its own, so these are no `TestCase`, which never commits.
+On a node, a task has a database connection of its own, so its test is no `TestCase`, which never commits.
 """
 
 import asyncio
@@ -8,17 +8,18 @@ from unittest.mock import patch
 
 from django.contrib.auth.models import User
 from django.core import mail
-from django.test import TransactionTestCase, override_settings
+from django.test import TestCase, TransactionTestCase, override_settings
 
 from orbit_lite.django import setup
+from orbit_lite.django.models import PendingTask
 from orbit_lite.testing import MemoryNode
 from signup.tasks import welcome
 
 ANN = {"name": "ann", "email": "ann@example.com"}
 
 
-@override_settings(TASKS={"default": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"}})
-class SignUp(TransactionTestCase):
+class SignUp(TestCase):
+    @override_settings(TASKS={"default": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"}})
     def test_a_user_is_welcomed_once(self):
         for _ in range(2):
             self.client.post("/users", ANN)
@@ -27,7 +28,7 @@ class SignUp(TransactionTestCase):
     def test_a_request_that_rolls_back_starts_nothing(self):
         with patch("signup.views.JsonResponse", side_effect=RuntimeError), self.assertRaises(RuntimeError):
             self.client.post("/users", ANN)
-        self.assertEqual(mail.outbox, [])
+        self.assertFalse(PendingTask.objects.exists())
 
 
 class OnANode(TransactionTestCase):

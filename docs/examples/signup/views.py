@@ -1,5 +1,3 @@
-from functools import partial
-
 from django.contrib.auth.models import User
 from django.db import transaction
 from django.http import HttpRequest, JsonResponse
@@ -14,7 +12,7 @@ from signup.tasks import welcome
 def sign_up(request: HttpRequest) -> JsonResponse:
     user, is_new = User.objects.get_or_create(username=request.POST["name"], defaults={"email": request.POST["email"]})
     if is_new:
-        transaction.on_commit(partial(welcome.enqueue, user.pk))  # before the commit, the task would not find its user
+        welcome.enqueue(user.pk)  # it is committed together with the user
     return JsonResponse({"id": user.pk}, status=201 if is_new else 200)
 
 
