@@ -115,7 +115,7 @@ def short(session: nox.Session) -> None:
 @nox.session
 def exhaustive(session: nox.Session) -> None:
     """Run the expensive tests: all variants, all pages, real kills and browsers."""
-    session.install(".[testing,generate]", *groups("test", "peers", "types"))
+    session.install(".[testing,generate]", *groups("test", "peers", "types", "django-users"))
     install_grpc_js(session)
     run_in_workers(session, "-m", f"not ({GATE}) and not ({OWN})", *session.posargs)
 
@@ -127,7 +127,7 @@ def newest_short(session: nox.Session) -> None:
     session.env["ORBIT_FIRST_PYTHON"] = sys.executable
     session.env["HYPOTHESIS_PROFILE"] = "quick"
     run_in_workers(session, "-m", SHORT, *SHORT_ON_NEWEST)
-    run_with_django6(session, "tests/django")
+    run_with_django6(session, "tests/django", "-m", "django6 and not server")
 
 
 def run_with_django6(session: nox.Session, *arguments: str) -> None:
@@ -210,7 +210,7 @@ def run_on_pypy(session: nox.Session, jit: str, arguments: list[str]) -> None:
     if not runs(python):
         without_pip = ["--without-pip"] if find_uv()[0] else []
         session.run(found.stdout.strip(), "-m", "venv", "--clear", *without_pip, str(environment), external=True)
-    session.run(*installer(python), "-q", ".[testing]", *groups("test"), external=True)
+    session.run(*installer(python), "-q", ".[testing]", *groups("test", "django"), external=True)
     session.env["ORBIT_FIRST_PYTHON"] = sys.executable
     # One process: each further one would warm up a compiler of its own. -P: import the installed package.
     session.run(python, "--jit", jit, "-P", "-m", "pytest", *arguments, external=True)
