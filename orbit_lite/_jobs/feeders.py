@@ -6,7 +6,7 @@ An actor class names its feeder in the attribute `FEEDER`. A node runs each feed
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.registry import ActorRegistry
@@ -14,10 +14,24 @@ from orbit_lite._part import Part
 
 FEEDER: Final = "__orbit_feeder__"
 
+
+class FedNode(NamedTuple):
+    """What a feeder may use, in the node's event loop.
+
+    Attributes:
+        takes_work: returns False while the node is cut off, or must start no run by itself.
+        has_host: returns whether a running member hosts an actor type. Else a start may wait long for a restart.
+    """
+
+    caller: ActorCaller
+    takes_work: Callable[[], bool]
+    has_host: Callable[[str], bool]
+
+
 #: Stops a feeder, and waits for its end for at most so many seconds.
 Stop: TypeAlias = Callable[[float], Awaitable[None]]
-#: Begins to feed, in the node's event loop. It gets the node's caller, and a test whether the node takes work now.
-Feeder: TypeAlias = Callable[[ActorCaller, Callable[[], bool]], Stop]
+#: Begins to feed, in the node's event loop.
+Feeder: TypeAlias = Callable[[FedNode], Stop]
 
 #: Seconds for a feeder to end. Work that it has not handed over stays where it is.
 _PATIENCE: Final = 1.0
@@ -26,10 +40,9 @@ _PATIENCE: Final = 1.0
 class Feeders:
     """The running feeders of one node."""
 
-    def __init__(self, registry: ActorRegistry, caller: ActorCaller, takes_work: Callable[[], bool]) -> None:
+    def __init__(self, registry: ActorRegistry, node: FedNode) -> None:
         self._catalog = registry._catalog
-        self._caller = caller
-        self._takes_work = takes_work
+        self._node = node
         self._running: dict[Feeder, Stop] = {}
 
     @property
@@ -42,7 +55,7 @@ class Feeders:
         for actor_type in self._catalog.types.values():
             feeder = getattr(actor_type.cls, FEEDER, None)
             if feeder is not None and feeder not in self._running:
-                self._running[feeder] = feeder(self._caller, self._takes_work)
+                self._running[feeder] = feeder(self._node)
 
     async def _stop(self, limit: float = _PATIENCE) -> None:
         self._catalog.watchers.pop(self._start, None)

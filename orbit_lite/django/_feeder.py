@@ -17,19 +17,18 @@ import logging
 import math
 import time
 from collections import defaultdict
-from collections.abc import Callable
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from typing import Final
 
-from orbit_lite._jobs.feeders import Stop
+from orbit_lite._jobs.feeders import FedNode, Stop
 from orbit_lite._jobs.runs import class_path
 from orbit_lite._runtime.django import close_connections
-from orbit_lite.actors import ActorCaller
 from orbit_lite.background import start_thread
 from orbit_lite.backoff import Backoff
 from orbit_lite.django._actor import start_of
+from orbit_lite.django._options import name_in_cluster
 from orbit_lite.django._table import Row, Table
-from orbit_lite.errors import OrbitError
+from orbit_lite.errors import AddressableNotFound, OrbitError
 
 _log = logging.getLogger("orbit_lite.actors")
 
@@ -47,17 +46,16 @@ _RETRY: Final = Backoff(1.0, 30.0, growth=2.0, low=1.0, high=1.0)
 _LOG_INTERVAL: Final = 60.0
 
 
-def feed(caller: ActorCaller, takes_work: Callable[[], bool]) -> Stop:
+def feed(node: FedNode) -> Stop:
     """See `Feeder`."""
-    return _OutboxFeeder(caller, takes_work).stop
+    return _OutboxFeeder(node).stop
 
 
 class _OutboxFeeder:
     """Its coroutines run in the node's event loop, and all other methods on its thread."""
 
-    def __init__(self, caller: ActorCaller, takes_work: Callable[[], bool]) -> None:
-        self._caller = caller
-        self._takes_work = takes_work
+    def __init__(self, node: FedNode) -> None:
+        self._node = node
         self._loop = asyncio.get_running_loop()
         self._stopped: Future[bool] = Future()
         #: The starts whose outcomes are not in the table yet.
@@ -103,14 +101,17 @@ class _OutboxFeeder:
     def _ask_node(self) -> bool:
         """Return whether the node takes work. So a node whose loop is stuck claims no row, either."""
         answer: Future[bool] = Future()
-        self._loop.call_soon_threadsafe(lambda: answer.set_result(self._takes_work()))
+        self._loop.call_soon_threadsafe(lambda: answer.set_result(self._node.takes_work()))
         wait([answer, self._stopped], _CLAIM, FIRST_COMPLETED)
         return self._is_running and answer.done() and answer.result()
 
     async def _start(self, row: Row) -> Exception | None:
         """Save a row's run, or return why that has failed."""
+        actor_type = name_in_cluster(row.backend, row.task_path)
         try:
-            await start_of(row.backend, row.task_path, row.result_id, json.loads(row.payload)).save(self._caller)
+            if not self._node.has_host(actor_type):
+                return AddressableNotFound(f"no running node has the task {actor_type}")
+            await start_of(row.backend, row.task_path, row.result_id, json.loads(row.payload)).save(self._node.caller)
         except Exception as error:  # noqa: BLE001  # a row may hold anything
             return error
         return None

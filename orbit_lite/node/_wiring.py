@@ -16,7 +16,7 @@ from orbit_lite._actors.workflows.control.scheduler import Scheduler
 from orbit_lite._actors.workflows.deliveries import Deliveries
 from orbit_lite._admin.data.records import RecordsAdministration
 from orbit_lite._admin.status.readiness import ConsensusFacts, Facts
-from orbit_lite._jobs.feeders import Feeders
+from orbit_lite._jobs.feeders import FedNode, Feeders
 from orbit_lite._part import Drained
 from orbit_lite._store.machine import ACTORS
 from orbit_lite._two_phase.driver import TwoPhaseCommit
@@ -98,8 +98,7 @@ class Wiring(Generic[_Hosting]):
             )
         #: The parts that run actors, and after them those that give them work: these drain first.
         self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
-        self.work += [self._finish_steps(node), self._schedule(node)]
-        self.work.append(Feeders(node.registry, node.actors, lambda: not (self._is_held() or self.is_cut_off())).part)
+        self.work += [self._finish_steps(node), self._schedule(node), self._feed(node)]
 
     def _finish_steps(self, node: LocalNode) -> Part:
         """Return the part whose drain waits for the running steps, while the node still serves calls and launches."""
@@ -131,6 +130,18 @@ class Wiring(Generic[_Hosting]):
             is_left_to_stranger=self.storage.is_left_to_stranger,
         )
         return Part("schedules", start=scheduler.start, drain=lambda _: scheduler.close(), close=scheduler.close)
+
+    def _feed(self, node: LocalNode) -> Part:
+        def takes_work() -> bool:
+            return not self._is_held() and not self.is_cut_off()
+
+        def has_host(actor_type: str) -> bool:
+            return actor_type in node.registry or any(
+                view.is_active and actor_type in view.node.capabilities.addressable_types
+                for view in self.homes.members()
+            )
+
+        return Feeders(node.registry, FedNode(node.actors, takes_work, has_host)).part
 
     def _is_held(self) -> bool:
         """Return whether the node must start no run by itself, as in a restored copy."""

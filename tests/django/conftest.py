@@ -33,7 +33,7 @@ def port(reserve_port, monkeypatch):
 
 
 @pytest.fixture
-def serve(port):
+def serve(port, tmp_path):
     """Return a function that starts `orbit_serve`, and returns its process once it listens. It logs to node.log."""
     with ExitStack() as stack, Path("node.log").open("ab") as log:
 
@@ -47,7 +47,7 @@ def serve(port):
             return process
 
         yield start
-    sys.stderr.write(Path("node.log").read_text(encoding="utf-8"))
+    sys.stderr.write((tmp_path / "node.log").read_text(encoding="utf-8"))
 
 
 @pytest.fixture
