@@ -12,7 +12,7 @@ import pytest
 from orbit_lite import GrpcRaftTransport, NodeId, RaftConfig, RaftConsensus
 from orbit_lite.model import LiteCommand
 from orbit_lite.raft.pieces import StatePiece
-from orbit_lite.rpc import ConnectionPool, Server
+from orbit_lite.rpc import ConnectionPool, Server, TransportConfig
 from orbit_lite.services import raft_services
 from orbit_lite.services.raft import _silence
 from orbit_lite.services.raft.links import Purpose
@@ -58,10 +58,10 @@ class Member:
             self.for_client = ssl.create_default_context(cafile=str(issued.roots))
         self.address = relay.address if issued is None else f"https://localhost:{relay.port}"
 
-    async def start(self, members, config=None, timeout=TIMEOUT):
+    async def start(self, members, config=None, timeout=TIMEOUT, connections=None):
         self.tape = Tape()
         self.node = RaftConsensus(self.name, NAMES, config or RaftConfig(), store=self.store, machines={"m": self.tape})
-        pool = await self.stack.enter_async_context(ConnectionPool(ssl=self.for_client))
+        pool = await self.stack.enter_async_context(ConnectionPool(connections, ssl=self.for_client))
         addresses = {member.name: member.address for member in members}
         self.transport = GrpcRaftTransport(self.name, addresses, request_timeout=timeout, pool=pool)
         self.stack.push_async_callback(self.transport.close)
@@ -144,9 +144,9 @@ async def test_a_restarted_follower_catches_up_under_steady_writes_and_gets_each
 
 @pytest.mark.slow
 async def test_a_dead_connection_for_entries_is_left_early_and_its_timeout_spares_the_next(form):
-    leader, other, follower = await form(timeout=6.0)
+    """Without the keep-alive, which does not watch a connection closely once it has been idle."""
+    leader, other, follower = await form(timeout=6.0, connections=TransportConfig(keep_alive_interval=None))
     other.relay.rate = None
-    await asyncio.sleep(3)  # the keep-alive no longer watches an idle connection closely
     follower.relay.stall(only_open=True)
     link = leader.transport._links[follower.name]
     link._drop(link._lanes[Purpose.CONSENSUS])  # so heartbeats go on
