@@ -128,7 +128,7 @@ class Dispatcher:
         self._system_methods = shared.hooks.system_methods
         self._queries = queries
         self._scheduled = 0  # scheduled calls that are under way
-        self._detector = Detector(deadlocks.spawn, deadlocks.waits_here, deadlocks.waits_elsewhere)
+        self._detector = Detector(deadlocks.spawn, deadlocks.waits_here, deadlocks.waits_elsewhere, deadlocks.probes)
         self._transactions = transactions
         self._invoker = invoker
         self._backoff = backoff

@@ -2,7 +2,8 @@
 
 One entry is in flight at a time. Changes that arrive meanwhile go into the next entry, merged per actor. So a busy node
 needs few entries, and a busy actor is not limited to one call per write. An entry costs as much as ten calls, and a
-quick disk leaves no time for changes to arrive. So a busy journal also waits for its callers to come back.
+quick disk leaves no time for changes to arrive. So a busy journal also waits for its callers to come back. An
+entry has at most as many items as `entry_limit` allows.
 
 An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
@@ -31,6 +32,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator,
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import chain, islice
 from operator import attrgetter
 from typing import Any, Final, Protocol, cast
@@ -39,6 +41,7 @@ from orbit_lite._runtime.futures import Batched, settle, tell
 from orbit_lite._store.answers import ACTORS_OF, NOTE, RESTORED, UNDONE, Failure
 from orbit_lite._store.commit import PER_ITEM, Commit
 from orbit_lite._store.entry import FIRST_PACKED, WITH_RELEASES, Draft, name_parts
+from orbit_lite._store.entry_limit import BYTES_PER_ITEM, MIN_ITEMS, EntryLimit
 from orbit_lite._store.machine import ACTORS, MOVED, RecordsMachine
 from orbit_lite._store.ports import Store
 from orbit_lite._store.prepared import prepared_state
@@ -131,6 +134,8 @@ class _Entry:
         self.partial: Commit | None = None
         self.commits: list[Commit] = []
         self.questions: list[_Question] = []
+        #: How many items its commits count as; see `EntryLimit`.
+        self.weight = 0
 
     def reserve(self, size: int) -> bool:
         """Take the room for an item if it fits, or if it is the first. Return whether it may be added."""
@@ -201,6 +206,7 @@ class Journal:
         self._upgrading: asyncio.Task[None] | None = None
         self._partial: Commit | None = None  # the commit whose parts are being sent
         self._number = 0
+        self._limit = EntryLimit()
         self._commits: deque[Commit] = deque()
         self._last: dict[str, Commit] = {}  # by actor: the commit that later changes may join
         self._questions: list[_Question] = []
@@ -298,6 +304,15 @@ class Journal:
         if life is None:
             return Life(UNCLAIMED) if self._has_version_5 else None
         return life if prepared_state(life.state) is None else None
+
+    async def _calls_after(self, position: tuple[int, int], limit: int) -> Sequence[tuple[int, int, LaterCall]]:
+        calls: list[lite.RecordedCall] = []
+        start: tuple[int, int] | None = position
+        while start is not None and len(calls) < limit:  # the tables may still have calls that are gone
+            page, start = await self._store.read(partial(RecordsState.calls_after, position=start, limit=limit))
+            calls += [call for _, call in page]
+        calls.sort(key=attrgetter("at_ms", "number"))
+        return [(call.at_ms, call.number, call_from_proto(call)) for call in calls[:limit]]
 
     async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
         return [call_from_proto(call) for _, call in await self._store.read(lambda state: state.calls_at(at, limit))]
@@ -420,6 +435,9 @@ class Journal:
             update = replace(update, plan_due_ms=0, plan_ms=0, fired_ms=[])
         await self._ask("updates", [bytes(update)])
 
+    async def _fire(self, numbers: Sequence[int], due: int, at: int) -> None:
+        await asyncio.gather(*(self.update(lite.RecordedCallUpdate(number, due, at_ms=at)) for number in numbers))
+
     async def _takes_plans(self) -> bool:
         """Return whether an update may have a plan. Earlier releases refuse its fields, except in a packed entry."""
         if self._may_pack and not self._is_packed:
@@ -480,22 +498,11 @@ class Journal:
                 if (entry := self._take()) is None:
                     break
                 began, taken, self._arrived = now(), self._arrived, 0
-                try:
-                    with joint("entry", [*chain(*map(_MOMENTS, entry.commits))]):
-                        reply = await self._decide(self._write(entry))
-                    if reply.is_moved:
-                        raise StateUnavailable(MOVED)
-                    self._refused += (refused := len(reply.refused))
-                    self._committed += len(entry.commits) - refused
-                    entry.settle(reply)
-                except OrbitError as error:
-                    self._lose(entry, error)
-                except BaseException:
-                    self._lose(entry, StateUnknown("the node was stopped before the cluster answered"))
-                    raise
-                for name in entry.draft.homes[::2]:
-                    self._homes.pop(name, None)
-                self._callers = taken + self._arrived
+                items = max(entry.weight, len(entry.questions))
+                if items < MIN_ITEMS:
+                    await self._send(entry, taken)
+                else:
+                    await self._limit.measure(items, self._send(entry, taken))
                 self._gathering = now() - began if taken > 1 or self._commits or self._questions else None
                 if (backlog := self._store._backlog()) is not None:
                     await backlog
@@ -505,6 +512,26 @@ class Journal:
             raise
         finally:
             self._sending = None
+            self._limit.forget()
+
+    async def _send(self, entry: _Entry, taken: int) -> None:
+        """Send an entry, and tell its callers how it has ended. taken: how many had come since the entry before."""
+        try:
+            with joint("entry", [*chain(*map(_MOMENTS, entry.commits))]):
+                reply = await self._decide(self._write(entry))
+            if reply.is_moved:
+                raise StateUnavailable(MOVED)
+            self._refused += (refused := len(reply.refused))
+            self._committed += len(entry.commits) - refused
+            entry.settle(reply)
+        except OrbitError as error:
+            self._lose(entry, error)
+        except BaseException:
+            self._lose(entry, StateUnknown("the node was stopped before the cluster answered"))
+            raise
+        for name in entry.draft.homes[::2]:
+            self._homes.pop(name, None)
+        self._callers = taken + self._arrived
 
     async def _gather(self, took: float) -> None:
         """Wait until a crowd of callers is back, or a few bring no more changes. took: the last entry."""
@@ -534,7 +561,7 @@ class Journal:
         entry = _Entry(self._room)
         passed: list[Commit] = []  # they stay in the queue, and so do later commits of their actors
         blocked: set[str] = set()
-        while self._commits:
+        while self._commits and entry.weight < self._limit.items:
             commit = self._commits[0]
             try:
                 piece = self._piece(commit, entry) if not blocked or blocked.isdisjoint(commit.actors) else None
@@ -545,6 +572,7 @@ class Journal:
                 passed.append(self._commits.popleft())
                 blocked.update(commit.actors)
             elif entry.reserve(len(piece)):
+                entry.weight += 1 + len(piece) // BYTES_PER_ITEM
                 entry.draft.commits.append(piece)
                 entry.commits.append(self._commits.popleft())
                 if self._partial is commit:
@@ -603,7 +631,9 @@ class Journal:
 
     def _take_questions(self, entry: _Entry) -> None:
         """Add the questions that fit to an entry."""
-        waiting, self._questions = self._questions, []
+        waiting = self._questions[: self._limit.items]
+        later = self._questions[self._limit.items :]
+        self._questions = []
         asked: set[tuple[object, ...]] = set()
         for question in waiting:
             # Two claims of an actor go into two entries: each life's epoch is its entry's index.
@@ -614,6 +644,7 @@ class Journal:
                 entry.questions.append(question)
             else:
                 self._questions.append(question)
+        self._questions += later
 
     async def _decide(self, data: bytes) -> lite.RecordsReply:
         """Propose an entry until the cluster has decided on it.

@@ -38,6 +38,8 @@ FAILED_RUN, FAILED_RUN_DUE = "failed run ", 253_370_764_800_001
 #: The times of those that mark schedules and queued runs.
 SCHEDULE_DUE = FAILED_RUN_DUE + 1
 QUEUED_RUN_DUES = range(FAILED_RUN_DUE + 2, FAILED_RUN_DUE + 2 + 2**32)
+#: The times of those that mark running runs. Each stands for a node's shard.
+RUNNING_RUN_DUES = range(QUEUED_RUN_DUES.stop, QUEUED_RUN_DUES.stop + 2**32)
 #: Begins the arguments of the scheduled call that looks after a running run. The run's id follows.
 RECOVERY = '["recover",'
 #: The same for all scheduled calls by which a run or a queue looks after itself. Their order means nothing.
@@ -325,6 +327,17 @@ class Records(Protocol):
 
     async def recorded(self, actor: AddressableReference, name: str = "") -> Sequence[RecordedCall]:
         """Return the calls that an actor has scheduled, or only the one of this name, as far as this node knows."""
+        ...
+
+    async def _calls_after(self, position: tuple[int, int], limit: int) -> Sequence[tuple[int, int, LaterCall]]:
+        """Return the next scheduled calls, each after the time at which it is tried next and its number.
+
+        position: such a time and number.
+        """
+        ...
+
+    async def _fire(self, numbers: Sequence[int], due: int, at: int) -> None:
+        """Have scheduled calls tried at a time. due: the time for which they were scheduled."""
         ...
 
     async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:

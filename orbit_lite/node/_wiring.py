@@ -25,6 +25,7 @@ from orbit_lite.directory import ReplicatedDirectory
 from orbit_lite.errors import ConfigurationError
 from orbit_lite.model import Directory, NodeId, TransactionSender
 from orbit_lite.node._local import LocalNode
+from orbit_lite.node._lost_runs import orphans_part
 from orbit_lite.node.cluster._fallback import Fallback
 from orbit_lite.node.cluster.consensus import NodeConsensus, ReplicatedState
 from orbit_lite.node.cluster.ports import Membership, Storage
@@ -99,6 +100,7 @@ class Wiring(Generic[_Hosting]):
         #: The parts that run actors, and after them those that give them work: these drain first.
         self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
         self.work += [self._finish_steps(node), self._schedule(node), self._feed(node)]
+        self.work.append(orphans_part(node.node_id, self.homes, records, has_database=storage.database is not None))
 
     def _finish_steps(self, node: LocalNode) -> Part:
         """Return the part whose drain waits for the running steps, while the node still serves calls and launches."""

@@ -30,6 +30,7 @@ from benchmarks.actors.shards import shards
 from benchmarks.actors.steps import steps
 from benchmarks.actors.tasks import tasks
 from benchmarks.actors.workflows import runs, workflows
+from benchmarks.cluster import backlog
 from benchmarks.cluster.containers import containers
 from benchmarks.cluster.directory import directory
 from benchmarks.cluster.distance import distance
@@ -103,6 +104,7 @@ SCENARIOS = {
     "workflows": workflows,
     "runs": runs,
     "burst": burst,
+    "backlog": backlog.backlog,
     "listing": listing,
     "queues": queues,
     "steps": steps,
@@ -140,7 +142,13 @@ def arguments() -> argparse.Namespace:
     add("--svg", type=Path, metavar="FILE", help="write a plot")
     add("--markdown", type=Path, metavar="FILE", help="renew the tables and the chart of this page, by default all")
     add = parser.add_argument_group("the scenario failover").add_argument
-    add("--case", action="append", default=[], metavar="TEXT", help="only cases with this in their name")
+    add(
+        "--case",
+        action="append",
+        default=[],
+        metavar="TEXT",
+        help="only cases with this in their name; also for backlog",
+    )
     add("--tls", action="store_true", help="nodes and clients use certificates")
     add("--load-minutes", type=float, default=1.0, metavar="M", help="of the case with load (default: %(default)s)")
     add = parser.add_argument_group("the scenario join").add_argument
@@ -152,8 +160,9 @@ def arguments() -> argparse.Namespace:
         parser.error("--repeats, --seconds and --load-minutes must be positive")
     if found.against and not shutil.which(found.against):
         parser.error(f"--against: there is no program {found.against}")
-    if unknown := [text for text in found.case if not any(text in case for case in CASES)]:
-        parser.error(f"no case has {unknown[0]!r} in its name: there are {'; '.join(CASES)}")
+    cases = (*CASES, *backlog.CASES)
+    if unknown := [text for text in found.case if not any(text in case for case in cases)]:
+        parser.error(f"no case has {unknown[0]!r} in its name: there are {'; '.join(cases)}")
     if found.markdown and not found.markdown.is_file():
         parser.error(f"--markdown: there is no page {found.markdown}")
     if unknown := sorted({*found.scenarios} - {*SCENARIOS}):

@@ -119,6 +119,12 @@ COLUMNS: dict[str, tuple[tuple[str, str, int], ...]] = {
     ),
     "records": (("mib", "MiB", 1), ("s", "restart, s", 2)),
     "workflows": (("calls_per_s", "runs/s", 1), ("p50_us", "p50 µs", 0), ("p99_us", "p99 µs", 0)),
+    "backlog": (
+        ("s", "s", 0),
+        ("cpu_ms", "CPU for each run, ms", 1),
+        ("failed", "reads without an answer", 0),
+        ("lost", "leases lost", 0),
+    ),
     "burst": (
         ("runs_per_s", "runs/s", 0),
         ("failed", "failed", 0),
@@ -191,6 +197,7 @@ ALONE = {
     "runs",
     "steps",
     "burst",
+    "backlog",
     "shards",
     "stages",
     "state",

@@ -30,7 +30,15 @@ class Served:
     """Use `serving` to get one. Nodes are named by their number."""
 
     def __init__(
-        self, folder: Path, ports: list[int], python: str | None, *, tls: bool, directory: str, actors: str
+        self,
+        folder: Path,
+        ports: list[int],
+        python: str | None,
+        *,
+        tls: bool,
+        directory: str,
+        actors: str,
+        state: str = "",
     ) -> None:
         self.processes: dict[int, asyncio.subprocess.Process] = {}
         self.relays = Relays(lambda: [process.pid for process in self.processes.values()])
@@ -40,6 +48,7 @@ class Served:
         self._tls = tls
         self._token = ""
         self._directory = directory
+        self._state = state
         self._actors = actors
         self._program = python or sys.executable, "-m", "orbit_lite"
         variables = {**os.environ, "PYTHONPATH": str(ROOT / "scripts")} if python else environment()
@@ -55,7 +64,11 @@ class Served:
         flags = f"--node-id n{node} --grpc-port {self._ports[node]} --advertise {HOST}:{self.advertised[node]}"
         if self._directory:
             flags += f" --directory {self._directory}"
-        if node:
+        if self._state:
+            flags += f" --state {self._state}"
+        if self._state and self._directory:  # it needs no Raft group
+            flags += " --insecure"
+        elif node:
             if self._tls and not self._token:
                 self._token = re.findall(r"ORB1[^@]+@", await self._command("invite"))[0]
             flags += f" --data-dir n{node} --join {self._token}{HOST}:{self.advertised[0]}"
@@ -147,19 +160,21 @@ async def serving(
     count: int = len(NODES),
     spares: int = 0,
     actors: str = "benchmarks.cluster.failover_side",
+    state: str = "",
+    directory: str = "",
 ) -> AsyncIterator[Served]:
     """Run a cluster. etcd: the program, to keep the directory there. python: that of another installation.
 
     count: its nodes. spares: further ones, which the caller starts. actors: the module that they host.
+    state, directory: the URLs for the flags of these names.
     """
     async with contextlib.AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-failover-")))
         ports = [stack.enter_context(reserve()).port for _ in range(count + spares)]
-        directory = ""
         if etcd is not None:
             server = await stack.enter_async_context(LocalEtcd(folder / "etcd", program=str(etcd), election_timeout=1))
             directory = server.url
-        cluster = Served(folder, ports, python, tls=tls, directory=directory, actors=actors)
+        cluster = Served(folder, ports, python, tls=tls, directory=directory, actors=actors, state=state)
         stack.push_async_callback(cluster.relays.close)
         if relayed:
             cluster.advertised = [await cluster.relays.open(node, ports[node]) for node in range(count)]

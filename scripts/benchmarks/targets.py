@@ -20,7 +20,7 @@ from benchmarks.actors import (
     tasks,
     workflows,
 )
-from benchmarks.cluster import containers, distance, failover, join
+from benchmarks.cluster import backlog, containers, distance, failover, join
 from benchmarks.network import balancing, costs, drop_in, first_reply, links, slow_streams, table
 from benchmarks.network.tls import CALLS as TLS_CALLS
 from benchmarks.network.tls import CONNECTIONS as TLS_CONNECTIONS
@@ -176,6 +176,7 @@ def _workflow_targets() -> Iterator[Target]:
         yield Target(f"{case}, against {outbox.PEER}", beside_peer, required, goal, more=False)
     per_row = against(outbox.SCENARIO, outbox.LARGE_BACKLOG, outbox.SMALL_BACKLOG, "ms")
     yield Target(f"{outbox.LARGE_BACKLOG}, against 2,000", per_row, 1.0, more=False)
+    yield from backlog_targets()
     for case in (burst.case(nodes, work) for nodes in workflows.CLUSTERS for work in burst.RUNS):
         yield Target(f"burst on {case}: failures", value(burst.BURST, case, "failed"), 0, 0, more=False, unit="runs")
         yield Target(f"burst on {case}: rate", value(burst.BURST, case, "rate"), 0.6, 0.9)
@@ -345,6 +346,17 @@ def directory_targets() -> Iterator[Target]:
     writes = value("directory", "all actors start", "etcd_writes")
     yield Target("writes to etcd while all their actors start", writes, 0, 0, more=False, unit="writes")
     yield from container_targets()
+
+
+def backlog_targets() -> Iterator[Target]:
+    name = backlog.SCENARIO
+    for store in backlog.STORES:
+        many = backlog.case(store, backlog.MANY)
+        cpu = against(name, many, backlog.case(store, backlog.FEW), "cpu_ms")
+        yield Target(f"{many}: CPU for each, against {backlog.FEW.name}", cpu, 1.5, 1, more=False)
+    for case in backlog.CASES:
+        yield Target(f"{case}: reads without an answer", value(name, case, "failed"), 0, 0, more=False, unit="reads")
+        yield Target(f"{case}: leases lost", value(name, case, "lost"), 0, 0, more=False, unit="leases")
 
 
 def failover_targets() -> Iterator[Target]:

@@ -40,6 +40,11 @@ class Admission:
         self._lines: dict[Hashable, _Line] = {}
         self._numbers = itertools.count()
 
+    @property
+    def actors(self) -> int:
+        """How many actors have a slot in use."""
+        return len(self._lines)
+
     def try_enter(self, actor: Hashable, who: object) -> bool:
         """Take a slot if one is free. Return whether `who` has one; then `leave` must follow."""
         if (line := self._lines.get(actor)) is None:

@@ -12,6 +12,7 @@ import builtins
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context, ContextVar
+from functools import partial
 from typing import Any, NamedTuple
 
 from orbit_lite._actors.call import ActorCall
@@ -27,6 +28,8 @@ current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default
 _LOOKS = 10
 #: Seconds between two looks at most.
 _MAX_PAUSE = 5.0
+#: Probes that an actor system has under way at once.
+_MAX_PROBES = 16
 #: The longest wait on another node, in seconds.
 SPARE = 86_400.0
 #: Seconds after which a wait is taken for a deadlock, if it holds actors and no search can tell.
@@ -40,12 +43,34 @@ def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
     )
 
 
+class Probes:
+    """Bounds the probes of one actor system: the questions to other nodes whether a call waits there."""
+
+    def __init__(self) -> None:
+        #: The attempts whose calls waited at the last look.
+        self.waiting: set[Waits] = set()
+        self._slots = asyncio.Semaphore(_MAX_PROBES)
+
+    async def ask(self, probe: Callable[[], Awaitable[bool]], patience: float) -> bool:
+        """Return whether a call waits. If its probe gets no turn in time, so many calls last that it is taken to."""
+        try:
+            async with asyncio.timeout(patience):
+                await self._slots.acquire()
+        except builtins.TimeoutError:
+            return True
+        try:
+            return await probe()
+        finally:
+            self._slots.release()
+
+
 class Detector(NamedTuple):
     """What the node's search for deadlocks lends, since it knows how to ask other nodes."""
 
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
     waits_here: Callable[[ActorCall], bool]
     waits_elsewhere: Callable[[ActorCall, float], Awaitable[bool]]
+    probes: Probes
 
 
 class Waits:
@@ -59,6 +84,7 @@ class Waits:
     __slots__ = (
         "_extended",
         "_pause",
+        "_probes",
         "_timer",
         "calls",
         "has_failed_request",
@@ -72,6 +98,7 @@ class Waits:
         self._pause = _MAX_PAUSE if seconds is None else min(seconds / _LOOKS, _MAX_PAUSE)
         self.calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
         self._timer: asyncio.TimerHandle | None = None
+        self._probes: Probes | None = None  # once it has been among their `waiting`
         self._extended = 0.0  # seconds that were given back
         self.is_closed = False
         #: Whether a request of the attempt has met an outage of the database; see `calls.outages`.
@@ -123,12 +150,23 @@ class Waits:
         now = asyncio.get_running_loop().time()
         calls = [*self.calls]
         has_waited = any(map(detector.waits_here, calls))
-        away = [call for call in calls if not call.is_over and await detector.waits_elsewhere(call, self._extended)]
+        away = [call for call in calls if await self._waits_elsewhere(call, detector, now + self._pause)]
         self._extend(away, now - since, is_counted=has_waited)
         self.calls = {call: limit for call, limit in self.calls.items() if not call.is_over}
         self._timer = None
         if self.calls:
             self._look_later(detector, now)
+        if self.calls and (has_waited or away):
+            self._probes = detector.probes
+            self._probes.waiting.add(self)
+        else:
+            detector.probes.waiting.discard(self)
+
+    async def _waits_elsewhere(self, call: ActorCall, detector: Detector, next_look: float) -> bool:
+        if call.is_over or not (call.away or call.awaited):
+            return False
+        probe = partial(detector.waits_elsewhere, call, self._extended)
+        return await detector.probes.ask(probe, next_look - asyncio.get_running_loop().time())
 
     def _extend(self, waiting: list[ActorCall], seconds: float, *, is_counted: bool = False) -> None:
         """Extend the limits of these calls, of those that wait for them, and of the attempt unless `is_counted`."""
@@ -159,6 +197,8 @@ class Waits:
         self.is_closed = True
         self.limits = []
         self.calls.clear()
+        if self._probes is not None:
+            self._probes.waiting.discard(self)
         if self._timer is not None:
             self._timer.cancel()
 

@@ -72,7 +72,7 @@ class _WorkflowAudit:
             oldest = await self._marks.find(self._due, MAX_BATCH)
             if not oldest or not await self._is_any_lost(oldest):
                 return woken
-            await asyncio.gather(*(self._marks.fire(number, self._due) for number in oldest))
+            await self._records._fire(list(oldest), self._due, self._records.now())  # noqa: SLF001
             woken += len(oldest)
             if len(oldest) < MAX_BATCH:
                 return woken

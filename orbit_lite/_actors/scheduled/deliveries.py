@@ -46,7 +46,12 @@ _MAX_UNDER_WAY: Final = 20_000
 _SLOW_PER_EXTRA: Final = 4
 #: Seconds after which a call is slow.
 _SLOW: Final = 0.05
-#: So many times the lag of the event loop is added to that: a busy node needs no more calls.
+#: That time doubles with each `_AT_ONCE` actors that have drivers under way, so often at most. Drivers are short, so
+#: if many actors are slow to answer them, the nodes are busy, and further calls would only make that worse.
+_MAX_DOUBLINGS: Final = 9
+#: Calls that one scan begins, at most: they all take their first step in one round of the event loop.
+_MAX_PER_SCAN: Final = 2 * _AT_ONCE
+#: So many times the lag of the event loop is added to `_SLOW`: a busy node needs no more calls.
 _LAGS: Final = 10
 #: Least seconds between two scans of a busy cluster, so that it does not scan once per entry.
 _GATHER: Final = 0.005
@@ -216,10 +221,12 @@ class Deliveries:
             await self._check_clock()
         now = self._now()
         moment = asyncio.get_running_loop().time()
-        while self._quick and moment - next(iter(self._quick.values())) >= _SLOW + _LAGS * self._lag:
+        doublings = min(self._for_drivers.actors // _AT_ONCE, _MAX_DOUBLINGS)
+        slow = _SLOW * 2**doublings + _LAGS * self._lag
+        while self._quick and moment - next(iter(self._quick.values())) >= slow:
             del self._quick[next(iter(self._quick))]
         extra = (len(self._under_way) - len(self._quick)) // _SLOW_PER_EXTRA
-        free = min(_AT_ONCE + extra - len(self._quick), _MAX_UNDER_WAY - len(self._under_way))
+        free = min(_AT_ONCE + extra - len(self._quick), _MAX_UNDER_WAY - len(self._under_way), _MAX_PER_SCAN)
         held = self._last_held()
         if held is None:
             due = await self._store.take_due(now, max(0, free), self._under_way)
@@ -381,10 +388,6 @@ class Deliveries:
         """Return the oldest calls of a time, by their numbers. Raises OrbitError."""
         calls = await self._store.read(lambda state: state.calls_at(due, limit))
         return {call.number: call_from_proto(call) for _, call in calls}
-
-    async def fire(self, number: int, due: int) -> None:
-        """Let a call fall due now. Raises OrbitError."""
-        await self._journal.update(lite.RecordedCallUpdate(number=number, due_ms=due, at_ms=self._now()))
 
     async def cancel(self, number: int) -> None:
         """Remove a call. Raises OrbitError."""

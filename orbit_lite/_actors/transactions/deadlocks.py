@@ -20,6 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from orbit_lite._actors.backlog.waits import Probes
 from orbit_lite._actors.call import ActorCall, Stage
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.in_flight import Forwarded, InFlight
@@ -103,6 +104,7 @@ class DeadlockDetector:
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
     #: Returns whether the node's database is out now.
     is_outage: Callable[[], bool] = bool
+    probes: Probes = field(default_factory=Probes)
     _looks: dict[Cell, _Look] = field(default_factory=dict)
     _timer: asyncio.TimerHandle | None = None
     _known: dict[object, list[ActorCall | Forwarded]] | None = None

@@ -31,7 +31,7 @@ from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall
 from orbit_lite.model._actor_text import actor_to_text
 from orbit_lite.model._limits import LARGEST_STATE, transaction_problem
 from orbit_lite.model._rows import IndexKey, SpaceChange
-from orbit_lite.model.records import QUEUED_RUN_DUES
+from orbit_lite.model.records import QUEUED_RUN_DUES, RUNNING_RUN_DUES
 from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.node")
@@ -263,8 +263,11 @@ def _change(now: int, edit: Edit, epoch: int, found: _Found) -> Change:
         max(found.version + 1, edit.least_version),
         edit.state,
         answers={RESTORED: "null"} if edit.is_restore else {},
-        # A queued run must tell its queue that it is back, or has another name.
-        later=[replace(call, due=now) if call.due in QUEUED_RUN_DUES else call for call in edit.later],
+        # A queued run must tell its queue that it is back, or has another name. A running run has lost its execution.
+        later=[
+            replace(call, due=now) if call.due in QUEUED_RUN_DUES or call.due in RUNNING_RUN_DUES else call
+            for call in edit.later
+        ],
         cancelled=[*found.calls, *edit.cancelled],
         spaces={} if edit.state is None else spaces,
         index_keys=edit.index_keys or (),

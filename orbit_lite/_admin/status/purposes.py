@@ -1,7 +1,8 @@
 """Tells operators what the scheduled calls of workflows are for.
 
 They all call the method WORKFLOW. Their first argument is an operation of `workflows.messages`. A *mark* is a call that
-only stands for a schedule, a failed run or a queued run. Its time lies in the year 9999, and serves only to find it.
+only stands for a schedule, or for a failed, queued or running run. Its time lies in the year 9999, and serves only to
+find it.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from orbit_lite._actors.workflows.actions import operation_in
 from orbit_lite.errors import quote
 from orbit_lite.model import LaterCall, RecordedCall
 from orbit_lite.model.messages import WORKFLOW
-from orbit_lite.model.records import FAILED_RUN_DUE, QUEUED_RUN_DUES, SCHEDULE_DUE
+from orbit_lite.model.records import FAILED_RUN_DUE, QUEUED_RUN_DUES, RUNNING_RUN_DUES, SCHEDULE_DUE
 
 _PURPOSES = {
     "wake": "wakes a waiting run",
@@ -48,7 +49,7 @@ def next_time_of(scheduled: RecordedCall) -> int | None:
         return int(json.loads(call.arguments)[3])
     if call.due == FAILED_RUN_DUE:
         return int(json.loads(call.arguments)[2])
-    return 0 if _marks_queued_run(call) else scheduled.at
+    return 0 if _marks_queued_run(call) or scheduled.at in RUNNING_RUN_DUES else scheduled.at
 
 
 def is_schedule(call: LaterCall) -> bool:

@@ -8,7 +8,6 @@ import pytest
 
 from orbit_lite import InvocationFailed, OverloadedError, WorkflowCancelled, actor, workflow
 from orbit_lite._actors.backlog import admission
-from orbit_lite._actors.workflows.control.operations import Operations
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 KINDS = ["call", "transaction", "method", "function"]
@@ -169,7 +168,7 @@ async def test_one_signal_wakes_many_parents_whose_children_share_an_actor(orbit
 @pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
 @virtual_time
 async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeypatch):
-    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._LONG_BACKLOG", 1)
+    monkeypatch.setattr("orbit_lite._actors.workflows.activation.intake._LONG_BACKLOG", 1)
     await asyncio.gather(*(orbit.launch(orbit.actor(Order, n).buy, "call", 1) for n in range(6)))
     await asyncio.sleep(0.5)
     launches = [asyncio.ensure_future(orbit.launch(orbit.actor(Order, n).buy, "call", 0)) for n in range(40)]
@@ -177,28 +176,3 @@ async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeyp
     await orbit.actor(Stock, 1).take(0)
     assert not launches[-1].done()
     await asyncio.gather(*launches)
-
-
-@pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
-@pytest.mark.parametrize("timeout", [0.2, 30])
-@virtual_time
-async def test_a_launcher_that_gives_way_still_gets_its_answer_in_time(orbit, monkeypatch, timeout):
-    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._LONG_BACKLOG", 0)
-    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._MIN_GAP", timeout / 2)
-    monkeypatch.setattr("orbit_lite._actors.workflows.control.hosting._MAX_GAP", timeout)
-    async with asyncio.timeout(timeout / 2):
-        runs = await asyncio.gather(
-            *(orbit.launch(orbit.actor(Order, n, timeout=timeout).buy, "call", 0) for n in range(5))
-        )
-    assert sorted([await run.result() for run in runs]) == [1, 2, 3, 4, 5]
-
-
-@pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
-@virtual_time
-async def test_runs_in_a_backlog_are_looked_at_ever_more_rarely(orbit, monkeypatch):
-    looks, when_due = Counter(), Operations.when_due
-    monkeypatch.setattr(
-        Operations, "when_due", lambda runs, id, **more: looks.update([id]) or when_due(runs, id, **more)
-    )
-    await buy(orbit, 300, "call", 0.05)
-    assert 0 < looks.total() < 1.5 * 300

@@ -46,8 +46,8 @@ def hurry(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("orbit_lite._store.postgres.store._READ_PATIENCE", 0.1)
     monkeypatch.setattr("orbit_lite._store.postgres.upkeep._PROBE", 0.1)
     monkeypatch.setattr("orbit_lite.node.cluster.database._CHECK_INTERVAL", 0.1)
-    monkeypatch.setattr("orbit_lite._actors.workflows.activation.host._MIN_RECOVERY_DELAY", 200)
-    monkeypatch.setattr("orbit_lite._actors.workflows.activation.host._MAX_RECOVERY_DELAY", 200)
+    monkeypatch.setattr("orbit_lite._actors.workflows.activation.recoveries._MIN_DELAY", 200)
+    monkeypatch.setattr("orbit_lite._actors.workflows.activation.recoveries._MAX_DELAY", 200)
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -2,6 +2,8 @@
 
 engine      what the runs of all actors of an event loop share
 host        turns, commits and scheduled calls of the actor; `writer` has what needs no activation
+recoveries  when the recovery of a running run is due
+intake      lets launches and upkeep give way to a backlog
 inbox       sends signals
 children    the calls between a parent and its children
 queueing    a run's side of its queue, with `reports` to the queue and the `lending` of slots

@@ -13,6 +13,8 @@ from orbit_lite._actors.queues.batcher import Batcher
 from orbit_lite._actors.runs.listing import RunLister
 from orbit_lite._actors.runs.rows import RunView
 from orbit_lite._actors.workflows.activation.effects import KeptEffects
+from orbit_lite._actors.workflows.activation.intake import Intake
+from orbit_lite._actors.workflows.activation.recoveries import Recoveries
 from orbit_lite._actors.workflows.activation.runners import Runners
 from orbit_lite._actors.workflows.activation.suspects import Suspects
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
@@ -60,6 +62,8 @@ class Engine:
         self.runners = Runners()
         self.effects = KeptEffects(lambda: self.runners.others is not None and self.has_runners())
         self.suspects = Suspects()
+        self.recoveries = Recoveries(deadlocks.node_id)
+        self.intake = Intake(lambda: self.backlog)
         #: Differs wherever the code of the workflows may.
         self.deploy = secrets.token_hex(4)
         #: Admits the steps that need a turn of their own actor.
@@ -74,5 +78,5 @@ class Engine:
 
     @property
     def backlog(self) -> int:
-        """How many steps wait in memory for an actor."""
-        return self.turns.waiting + self.locks.waiting
+        """How many steps and scheduled calls wait in memory for an actor."""
+        return self.turns.waiting + self.locks.waiting + len(self.deadlocks.probes.waiting)

@@ -2,8 +2,8 @@
 
 Each run has one scheduled call, unless it waits for ever. So a run that is not in memory needs no task:
 
-    running     `recover`, in a few seconds. If it finds the run's execution at work, it schedules itself again.
-                Otherwise the execution is lost, and it begins another. So a step needs no scheduled call of its own.
+    running     `recover`; see `recoveries` for its time. If it finds no execution of the run, it begins another.
+                So a step needs no scheduled call of its own.
     queued      `wake`, in a few seconds, to see that the queue knows the run. If the wait is long, the call is then
                 moved to a time that never comes; see `queues.audit`.
     waiting     `wake`, when the run's time is up
@@ -44,16 +44,6 @@ from orbit_lite.fast import FAST
 from orbit_lite.model import Json, LaterCall
 from orbit_lite.model.messages import WORKFLOW
 
-#: Milliseconds until the recovery of a running run, at least. It is due after half of the time that the run has run.
-_MIN_RECOVERY_DELAY: Final = 2_000
-#: And at most, unless the node has a backlog.
-_MAX_RECOVERY_DELAY: Final = 15_000
-#: Least milliseconds until then for each step that waits on this node, so that a backlog causes no more recoveries.
-_MIN_DELAY_PER_WAITING_STEP: Final = 10
-#: A run that waits in a backlog is left alone for this multiple of its age,
-_BACKLOG_BACKOFF: Final = 3
-#: up to so many milliseconds for each step that waits on this node.
-_MAX_DELAY_PER_WAITING_STEP: Final = 50
 #: Seconds before a turn asks again for a place in a full mailbox.
 _FULL_MAILBOX_PAUSE: Final = 0.05
 
@@ -206,16 +196,11 @@ class RunHost(RunWriter):
         else:
             self.turns.schedule(call)
 
-    def schedule_recovery(self, run_id: str, since: int, *, is_in_backlog: bool = False) -> None:
+    def schedule_recovery(self, run_id: str, since: int) -> None:
         """Have a running run go on, if its execution is lost. since: when it began to run."""
-        now = self.now()
-        age = now - since
-        waiting_steps = self.engine.backlog
-        delay = min(age // 2, _MAX_RECOVERY_DELAY)
-        delay = max(delay, _MIN_RECOVERY_DELAY, waiting_steps * _MIN_DELAY_PER_WAITING_STEP)
-        if is_in_backlog:
-            delay = max(delay, min(age * _BACKLOG_BACKOFF, waiting_steps * _MAX_DELAY_PER_WAITING_STEP))
-        self.schedule(run_call_name(run_id), now + delay, "recover", run_id)
+        recoveries = self.engine.recoveries
+        due = recoveries.due(self.now(), since, self.engine.backlog, may_mark=self.is_on_loop)
+        self.schedule(run_call_name(run_id), due, "recover", run_id)
 
     # ------------------------------------------------------------ steps in other processes
 

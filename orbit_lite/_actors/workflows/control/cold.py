@@ -96,6 +96,8 @@ class ColdCalls:
         workflow = actor_type.methods[name]
         if operation == "start" and not self._launches and self._long_queue(workflow) is None:
             return None
+        if operation == "start" and self._engine.intake.delays_launch(call):  # it waits at its actor's home
+            return None
         check_names(call.reference, call.method)
         actor = call.reference = actor_type.canonical(call.reference, call.method)
         if actor in shared.cells or shared.ownership.known_home(actor) not in (None, shared.node_id):

@@ -28,6 +28,7 @@ from orbit_lite._actors.turns.writers import Turns
 from orbit_lite._actors.workflows import messages
 from orbit_lite._actors.workflows.actions import Action, RunRequest
 from orbit_lite._actors.workflows.activation.engine import Engine, LateAnswer
+from orbit_lite._actors.workflows.activation.intake import is_upkeep
 from orbit_lite._actors.workflows.activation.lending import lend
 from orbit_lite._actors.workflows.activation.waiters import give_answer
 from orbit_lite._actors.workflows.control.actor_runs import ActorRuns, runs_in
@@ -59,15 +60,6 @@ _DRAIN_POLL: Final = 0.1
 _MAX_WAIT: Final = 43_200.0
 #: The same for any other call, which cannot be repeated for ever.
 _SHORT_WAIT: Final = 1.0
-#: Waiting steps from which the answers to launchers are spaced out.
-_LONG_BACKLOG: Final = 100
-#: About so many launches then run at once.
-_LAUNCHES: Final = 4
-#: Seconds between two such answers, at least and at most.
-_MIN_GAP: Final = 0.0005
-_MAX_GAP: Final = 0.01
-#: An answer that would be held back for more seconds goes at once.
-_MAX_HOLD_BACK: Final = 1.0
 #: Seconds after which a call that sees or stops a run passes the call that holds the actor.
 _PASSING_DELAY: Final = 0.5
 #: Characters of arguments that such a call has at most.
@@ -88,8 +80,6 @@ class Workflows:
         self.wait_for_strangers = wait_for_steps
         self._cells = shared.cells
         self._unhosted = UnhostedRuns(engine, cast(Records, shared.records))
-        #: The loop time of the next answer to a launcher, while those are spaced out.
-        self._next_answer = 0.0
         engine.effects.resume = self._resume
 
     def runs_of(self, cell: Cell, turns: Turns) -> ActorRuns:
@@ -194,6 +184,10 @@ class Workflows:
             raise refusal(name, cell.actor_type.name, reason, Status.FAILED_PRECONDITION)
         if not operation:
             return give(await self._start_and_wait(cell, call), "the result")
+        if operation == "start" and engine.intake.delays_launch(call):
+            await _before_turn(cell, engine.intake.admit_launch(call))
+        elif call.method == WORKFLOW and is_upkeep(call):
+            await _before_turn(cell, engine.intake.admit_upkeep(call))
         cell.system_calls += 1
         if is_wait and engine.is_leaving:
             cell.lifecycle.close_unused()
@@ -205,7 +199,6 @@ class Workflows:
         if call.method == WORKFLOW and cell.mailbox.state is MailboxState.NEW and await self.cold.expire(cell, call):
             return give(None, "the result")
 
-        began = cell.loop.time()
         try:
             if operation in _QUESTIONS and cell.shared.database is not None and call.transaction is None:
                 saved = await self._view_without_claim(cell, call, cell.shared.database)
@@ -220,8 +213,6 @@ class Workflows:
             if answer is not None:
                 view = await self._late_answer(cell, call, answer, is_wait=is_wait)
                 return result if view is None else give(view, "the result")
-            if operation == "start" and call.transaction is None and engine.backlog >= _LONG_BACKLOG:
-                await self._hold_back(call, began)
             runs = runs_in(cell) if call.method == WORKFLOW else None
             if runs is not None:
                 runs.host.deactivate_if_unused()
@@ -293,17 +284,6 @@ class Workflows:
             # A step's time limit stands still while its call waits here, and would run during a pause of `end_of`.
             await _while_running(call, asyncio.sleep(_SHORT_WAIT))
         return view
-
-    async def _hold_back(self, call: ActorCall, began: float) -> None:
-        """Hold back the answer to a launcher, so that a burst leaves room for its own steps and for other calls."""
-        now = asyncio.get_running_loop().time()
-        pause = max(self._next_answer - now, 0.0)
-        if pause > min((call.deadline - now) / 4, _MAX_HOLD_BACK):
-            return
-        gap = min(max((now - began) / _LAUNCHES, _MIN_GAP), _MAX_GAP)
-        self._next_answer = now + pause + gap
-        with suppress(OrbitError):  # the run is accepted, and its launcher must hear that
-            await _while_running(call, asyncio.sleep(pause))
 
     def _urgent_request(self, call: ActorCall, operation: str) -> RunRequest | Stop | None:
         """Return what a call asks, if somebody waits to see or stop a run, and the call may go without a turn."""
@@ -387,6 +367,18 @@ class Workflows:
             return await _while_running(call, run())
         finally:
             cell.lifecycle.close_unused()
+
+
+async def _before_turn(cell: Cell, wait: Awaitable[None]) -> None:
+    """Wait for a call that is not in its actor's mailbox yet. Raises OrbitError, or Moved."""
+    try:
+        await wait
+    except BaseException:
+        cell.lifecycle.close_unused()
+        raise
+    if cell.mailbox.state is MailboxState.CLOSED or not cell.may_run():
+        cell.lifecycle.close_unused()
+        raise Moved("the actor has left meanwhile")
 
 
 async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:

@@ -114,7 +114,8 @@ class Execution:
         self.notifications = Notifications(host.loop)
         if origin is not Origin.NEW:
             self.notifications.unread[CANCEL] = None
-        self.tasks = RunTasks(host, run_id, self._leave_unless_draining)
+        host.engine.recoveries.add(host.reference, run_id)
+        self.tasks = RunTasks(host, run_id, self._note_stop)
         self.tasks.spawn(self._live, Context())
 
     # ------------------------------------------------------------ for the control of runs
@@ -164,7 +165,8 @@ class Execution:
         if self._listed.get(self._run_id) is self:
             del self._listed[self._run_id]
 
-    def _leave_unless_draining(self) -> None:
+    def _note_stop(self) -> None:
+        self._host.engine.recoveries.remove(self._host.reference, self._run_id)
         if not self._host.engine.is_draining:  # else it stays listed, so that the activation's end hands the run over
             self._leave()
 

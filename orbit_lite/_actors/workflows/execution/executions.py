@@ -46,10 +46,7 @@ class Executions:
             host.schedule_recovery(run_id, host.now())
             self.begin(run_id, origin)
         else:
-            # One recovery serves all steps of a fan-out, so only a lone step in a backlog puts it off.
-            attempts = execution.under_way
-            is_in_backlog = len(attempts) == 1 and next(iter(attempts)).is_in_backlog
-            host.schedule_recovery(run_id, execution.since, is_in_backlog=is_in_backlog)
+            host.schedule_recovery(run_id, execution.since)
             # An unread name makes a parked execution take a turn, which saves that the run runs again.
             execution.notifications.notify(CANCEL if execution.is_parked else None)
         if signal:

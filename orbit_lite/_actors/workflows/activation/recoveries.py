@@ -1,0 +1,75 @@
+"""Chooses when the recovery of a running run is due, so that recoveries cost a node the same however many runs it has.
+
+While an actor system has few executions, a recovery is due in a few seconds. If it finds its execution at work, it is
+scheduled again. With more executions, a recovery is a *mark*: it never falls due by itself, and its time stands for the
+actor system that has the execution. `control.lost_runs` fires the marks whose executions are gone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+from zlib import crc32
+
+from orbit_lite.model import AddressableReference, NodeId
+from orbit_lite.model.records import RUNNING_RUN_DUES
+
+#: With more executions than this, recoveries are marks.
+_MAX_TIMED: Final = 16
+#: Milliseconds until a timed recovery, at least. It is due after half of the time that the run has run.
+_MIN_DELAY: Final = 2_000
+#: And at most.
+_MAX_DELAY: Final = 15_000
+#: Least milliseconds for each step in the backlog. This matters only while marks are not possible, as in an upgrade.
+_DELAY_PER_WAITING_STEP: Final = 50
+
+
+def mark_time(shard: NodeId) -> int:
+    """Return the time of the marks of a node's shard."""
+    return RUNNING_RUN_DUES[crc32(str(shard).encode())]
+
+
+class Recoveries:
+    """The executions of one actor system, and the times of their recoveries."""
+
+    def __init__(self, shard: NodeId) -> None:
+        self.mark_time = mark_time(shard)
+        #: Returns whether others would fire the marks after this node's death. A node replaces it before it starts.
+        self.may_mark: Callable[[], bool] = lambda: False
+        #: Set whenever a turn writes a mark.
+        self.marked = asyncio.Event()
+        #: By actor and run id. A run's next execution may begin before its last execution has ended.
+        self._executions = Counter[tuple[AddressableReference, str]]()
+
+    def add(self, actor: AddressableReference, run_id: str) -> None:
+        """Note that an execution begins. `remove` must follow."""
+        self._executions[actor, run_id] += 1
+
+    def remove(self, actor: AddressableReference, run_id: str) -> None:
+        """Note that an execution has ended, in whichever way."""
+        key = actor, run_id
+        self._executions[key] -= 1
+        if not self._executions[key]:
+            del self._executions[key]
+
+    def has_execution(self, actor: AddressableReference, run_id: str) -> bool:
+        """Return whether a run is in memory."""
+        return (actor, run_id) in self._executions
+
+    def due(self, now: int, since: int, backlog: int, *, may_mark: bool) -> int:
+        """Return the time of a run's next recovery.
+
+        Args:
+            since: when the run began to run.
+            backlog: how many steps wait in memory.
+            may_mark: False on another thread than the loop's.
+        """
+        delay = max(min((now - since) // 2, _MAX_DELAY), _MIN_DELAY)
+        if len(self._executions) <= _MAX_TIMED:
+            return now + delay
+        if may_mark and self.may_mark():
+            self.marked.set()
+            return self.mark_time
+        return now + max(delay, backlog * _DELAY_PER_WAITING_STEP)

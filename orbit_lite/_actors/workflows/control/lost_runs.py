@@ -1,0 +1,134 @@
+"""Fires the marks of running runs whose executions are gone; see `activation.recoveries`.
+
+Each actor system compares its own marks with its executions, one page a second. That finds what it has lost by a
+restart, a lost lease or a failed commit. One member of the cluster fires the marks of the nodes that cannot do so.
+
+A fired mark is an ordinary recovery, which does no harm if its run is at work after all. So neither check has to be
+exact, or to agree with other nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+from typing import Final, NoReturn
+
+from orbit_lite._actors.workflows.activation.recoveries import Recoveries, mark_time
+from orbit_lite.errors import OrbitError
+from orbit_lite.model import LaterCall, NodeId, Records
+from orbit_lite.model.records import RUNNING_RUN_DUES
+
+_log = logging.getLogger("orbit_lite.actors")
+
+#: Marks that are read, and fired, at once.
+_PAGE: Final = 64
+#: Seconds between two checks while there are marks. Without marks the pause doubles, since a commit may come late,
+_MIN_PAUSE: Final = 1.0
+#: up to so many seconds.
+_MAX_PAUSE: Final = 60.0
+#: Seconds between the looks at whether fired marks were delivered. After the last, their actors count as blocked.
+_DELIVERY_PAUSES: Final = (0.02, 0.05, 0.1, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
+
+
+async def keep_checking(
+    check: Callable[[], Awaitable[bool]], news: asyncio.Event, *, is_shared: Callable[[], bool]
+) -> NoReturn:
+    """Repeat a check until cancelled.
+
+    Args:
+        check: returns whether it must be repeated soon.
+        news: set when the check may find something again.
+        is_shared: returns whether marks can also appear without news, as in a database.
+    """
+    pause = _MIN_PAUSE
+    while True:
+        news.clear()
+        try:
+            is_needed = await check()
+        except OrbitError as error:
+            _log.debug("= lost runs are looked for later: %s", error)
+            is_needed = True
+        if is_needed:
+            pause = _MIN_PAUSE
+            await asyncio.sleep(pause)
+            continue
+        is_at_rest = pause == _MAX_PAUSE and not is_shared()
+        pause = min(2 * pause, _MAX_PAUSE)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(None if is_at_rest else pause):
+                await news.wait()
+                pause = _MIN_PAUSE
+
+
+class OwnMarks:
+    """The check of one actor system's marks.
+
+    Args:
+        may_run: returns whether the node has its lease. Until then, its copy of the records may be outdated.
+    """
+
+    def __init__(self, records: Records, recoveries: Recoveries, may_run: Callable[[], bool]) -> None:
+        self._records = records
+        self._recoveries = recoveries
+        self._may_run = may_run
+        #: The number of the last mark that was checked; 0 to begin with the oldest.
+        self._position = 0
+
+    async def check(self) -> bool:
+        """Check the next page, and go on while runs are lost. Return whether there may be marks. Raises OrbitError."""
+        due = self._recoveries.mark_time
+        has_marks = bool(self._position)
+        while self._may_run():
+            marks = await _page(self._records, due, self._position)
+            has_marks |= bool(marks)
+            may_stay = bool(marks) and self._recoveries.may_mark()
+            lost = [number for number, mark in marks.items() if not (may_stay and self._is_at_work(mark))]
+            await _fire(self._records, due, lost)
+            self._position = max(marks) if len(marks) == _PAGE else 0
+            if not lost or not self._position:
+                return has_marks
+        self._position = 0
+        return True
+
+    def _is_at_work(self, mark: LaterCall) -> bool:
+        _, run_id = json.loads(mark.arguments)
+        return self._recoveries.has_execution(mark.target, run_id)
+
+
+async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]]) -> None:
+    """Fire the marks of all shards but the living, which check their own. Raises OrbitError."""
+    due = RUNNING_RUN_DUES.start
+    kept: set[int] | None = None
+    while True:
+        following = await records._calls_after((due, 0), 1)  # noqa: SLF001  # no part of the released port
+        if not following or following[0][0] not in RUNNING_RUN_DUES:
+            return
+        due = following[0][0]
+        kept = kept or set(map(mark_time, living()))
+        if due in kept:
+            due += 1
+        else:
+            await _fire(records, due, list(await _page(records, due, 0)))
+            kept = None  # the node may be back by now
+
+
+async def _page(records: Records, time: int, after: int) -> dict[int, LaterCall]:
+    """Return the next calls that are tried at a time, by their numbers."""
+    calls = await records._calls_after((time, after), _PAGE)  # noqa: SLF001
+    return {number: call for at, number, call in calls if at == time}
+
+
+async def _fire(records: Records, due: int, numbers: Sequence[int]) -> None:
+    """Let marks fall due, and wait until most are delivered. So other scheduled calls wait behind only a few."""
+    if not numbers:
+        return
+    now = records.now()
+    await records._fire(numbers, due, now)  # noqa: SLF001
+    for pause in _DELIVERY_PAUSES:
+        await asyncio.sleep(pause)
+        undelivered = await records._calls_at(now, _PAGE)  # noqa: SLF001
+        if len(undelivered or ()) <= _PAGE // 4:
+            return

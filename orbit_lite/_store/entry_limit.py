@@ -1,0 +1,56 @@
+"""Limits the items of an entry to as many as this machine handles without blocking its event loop for long.
+
+An entry is encoded and applied in one piece, and all its callers go on in the same round of the loop. What that takes
+depends on the machine and on the callers, so it is measured: by how late the loop is while a large entry is under way.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import Final
+
+#: Seconds for which an entry may block the loop: a tenth of the default lease.
+_MAX_BLOCK: Final = 0.2
+#: Seconds between two looks at the loop.
+_TICK: Final = _MAX_BLOCK / 8
+#: Items that an entry may always have, since something else may be what blocks the loop.
+MIN_ITEMS: Final = 32
+#: The limit until an entry was measured.
+_FIRST_ITEMS: Final = 128
+#: The limit is at most this multiple of the last entry that was measured.
+_MAX_GROWTH: Final = 4
+#: So many bytes of a commit count as one more item.
+BYTES_PER_ITEM: Final = 2_048
+
+
+class EntryLimit:
+    """items: how many commits the next entry may have, and how many claims and other questions besides."""
+
+    def __init__(self) -> None:
+        self.items = _FIRST_ITEMS
+
+    def forget(self) -> None:
+        """Note that the journal is idle. The next burst may have items that cost more."""
+        self.items = min(self.items, _FIRST_ITEMS)
+
+    async def measure(self, items: int, sending: Awaitable[None]) -> None:
+        """Await the sending of an entry of so many items, and set the limit by the longest block of the loop."""
+        loop = asyncio.get_running_loop()
+        looked = loop.time()
+        longest = _TICK
+
+        def look() -> None:
+            nonlocal looked, longest, timer
+            longest = max(longest, loop.time() - looked)
+            looked = loop.time()
+            timer = loop.call_later(_TICK, look)
+
+        timer = loop.call_later(_TICK, look)
+        try:
+            await sending
+            await asyncio.sleep(0)  # the entry's callers go on
+        finally:
+            timer.cancel()
+        longest = max(longest, loop.time() - looked)
+        self.items = max(MIN_ITEMS, int(items * min(_MAX_BLOCK / longest, _MAX_GROWTH)))

@@ -1,0 +1,79 @@
+"""The parts of a node that look for lost runs; see `workflows.control.lost_runs`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final, NoReturn
+
+from orbit_lite._actors.workflows.control.lost_runs import OwnMarks, fire_orphans, keep_checking
+from orbit_lite.actors import ActorSystem
+from orbit_lite.background import Tasks
+from orbit_lite.model import Directory, NodeId, NodeInfo, NodeView, Records
+from orbit_lite.model._formats import STEPS_TAG
+from orbit_lite.model.shards import read_ports, shard_id
+from orbit_lite.node._local import SAVES_TAG
+from orbit_lite.node.parts import Part
+
+#: The values of `STEPS_TAG` in the releases that know no marks of running runs.
+_EARLIER_RELEASES: Final = (None, "3", "4")
+
+
+def own_marks_part(actors: ActorSystem, records: Records) -> Part:
+    """Let a shard mark its running runs, and return the part that checks those marks."""
+    engine = actors._workflows.engine
+    shared = actors._shared
+    tasks = Tasks()
+
+    def may_mark() -> bool:
+        # Only its timed recovery tells a run of what a stranger has saved for it.
+        if engine.is_draining or (shared.database is not None and shared.database.has_strangers):
+            return False
+        return engine.has_runners()
+
+    def start() -> None:
+        marks = OwnMarks(records, engine.recoveries, lambda: shared.ownership.permit() is not None)
+        checks = keep_checking(marks.check, engine.recoveries.marked, is_shared=lambda: shared.database is not None)
+        tasks.spawn(checks, "look for lost runs")
+
+    engine.recoveries.may_mark = may_mark
+    return Part("lost runs", start=start, close=tasks.cancel)
+
+
+def orphans_part(node_id: NodeId, directory: Directory, records: Records, *, has_database: bool) -> Part:
+    """Return the part that fires the marks of other nodes, while this node has the lowest id of those that can."""
+    tasks = Tasks()
+    news = asyncio.Event()
+
+    def checking_nodes() -> list[NodeInfo]:
+        return [view.node for view in directory.members() if _checks_own_marks(view)]
+
+    def checking_shards() -> list[NodeId]:
+        return [shard for node in checking_nodes() for shard in _shards_of(node)]
+
+    async def check() -> bool:
+        if directory.permit() is None:  # its list of members may be outdated
+            return True
+        if min((node.id for node in checking_nodes()), default=node_id) == node_id:
+            await fire_orphans(records, checking_shards)
+        return False
+
+    async def follow_members() -> NoReturn:
+        while True:
+            await directory.next_change()
+            news.set()
+
+    def start() -> None:
+        tasks.spawn(follow_members(), "follow the members for lost runs")
+        tasks.spawn(keep_checking(check, news, is_shared=lambda: has_database), "look for the runs of lost nodes")
+
+    return Part("runs of lost nodes", start=start, close=tasks.cancel)
+
+
+def _checks_own_marks(member: NodeView) -> bool:
+    tags = member.node.capabilities.tags
+    return member.is_active and tags.get(SAVES_TAG) != "no" and tags.get(STEPS_TAG) not in _EARLIER_RELEASES
+
+
+def _shards_of(node: NodeInfo) -> list[NodeId]:
+    count = 1 + len(read_ports(node.capabilities.tags))
+    return [shard_id(node.id, index) for index in range(count)]

@@ -1,0 +1,226 @@
+"""A run that waits on a living node costs nothing, and a run that is lost still goes on soon."""
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass
+
+import pytest
+
+from orbit_lite import Executed, OverloadedError, actor, workflow
+from orbit_lite._actors.backlog import waits
+from orbit_lite._actors.workflows.activation import recoveries
+from orbit_lite._actors.workflows.control.operations import Operations
+from orbit_lite._store.journal import Journal
+from orbit_lite.model.records import RUNNING_RUN_DUES
+from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
+
+#: By order, when its step has last begun.
+begun = {}
+counts = Counter()
+
+
+def now():
+    return asyncio.get_running_loop().time()
+
+
+async def work(number: int) -> None:
+    begun[number] = now()
+    counts["steps"] += 1
+    await asyncio.sleep(10_000)
+
+
+@dataclass
+class Count:
+    taken: int = 0
+
+
+@actor("Stock")
+class Stock:
+    state: Count
+
+    async def take(self) -> None:
+        await asyncio.sleep(5)
+        self.state.taken += 1
+
+
+@actor("Order")
+class Order:
+    @workflow
+    async def work(self, number: int) -> None:
+        await self.context.step("work", work, number)
+
+    @workflow
+    async def buy(self, _: int) -> None:
+        await self.context.step("take", self.context.actor(Stock, 0).take)
+
+    @workflow
+    async def nap(self, _: int) -> None:
+        await asyncio.sleep(30)
+
+
+@pytest.fixture(autouse=True)
+def _count_upkeep(monkeypatch):
+    begun.clear()
+    counts.clear()
+    when_due = Operations.when_due
+    calls_after = Journal._calls_after
+
+    def count_delivery(operations, run_id, *, is_recovery):
+        counts["recoveries" if is_recovery else "wakes"] += 1
+        return when_due(operations, run_id, is_recovery=is_recovery)
+
+    async def count_marks(journal, position, limit):
+        calls = await calls_after(journal, position, limit)
+        counts["marks read"] += len(calls)
+        return calls
+
+    monkeypatch.setattr(Operations, "when_due", count_delivery)
+    monkeypatch.setattr(Journal, "_calls_after", count_marks)
+
+
+@pytest.fixture
+def node():
+    return MemoryNode(actors=[Stock, Order])
+
+
+@pytest.fixture
+def cluster():
+    return MemoryCluster(actors=[Stock, Order])
+
+
+async def launch(orbit, method, numbers):
+    launches = (orbit.launch(getattr(orbit.actor(Order, number), method), number) for number in numbers)
+    return await asyncio.gather(*launches)
+
+
+def in_memory(cluster):
+    return {
+        member.node_id.key: member.system._workflows.executions
+        for member in cluster._cluster.members
+        if member.process.runs
+    }
+
+
+@pytest.mark.parametrize(("method", "runs"), [("buy", 100), ("buy", 1_000), ("work", 100)])
+@virtual_time
+async def test_upkeep_does_not_grow_with_the_waiting_runs(node, method, runs):
+    await launch(node, method, range(runs))
+    await asyncio.sleep(100)
+    assert node.system._workflows.executions >= runs - 20
+    assert counts["recoveries"] <= 20
+    assert 0 < counts["marks read"] <= 65 * 100
+
+
+@pytest.mark.parametrize("fault", ["kill", "restart"])
+def test_the_marked_runs_of_a_dead_node_go_on_as_soon_as_timed_runs(monkeypatch, fault):
+    async def seconds_to_recover(cluster):
+        await launch(cluster, "work", range(15))
+        await asyncio.sleep(1)
+        assert in_memory(cluster)["n1"]
+        getattr(cluster, fault)("n1")
+        died = now()
+        await asyncio.sleep(0.1)
+        while sum(in_memory(cluster).values()) < 15:
+            assert now() < died + 15
+            await asyncio.sleep(0.1)
+        return now() - died
+
+    seconds = []
+    for max_timed in (15, -1):
+        monkeypatch.setattr(recoveries, "_MAX_TIMED", max_timed)
+        cluster = MemoryCluster(actors=[Stock, Order])
+        seconds.append(cluster.play(seconds_to_recover(cluster)))
+    timed, marked = seconds
+    assert marked <= timed + 0.2
+
+
+@virtual_time
+async def test_the_runs_of_a_node_that_is_cut_off_get_other_nodes(cluster):
+    await launch(cluster, "work", range(90))
+    await asyncio.sleep(3)
+    cluster.isolate("n2")
+    await asyncio.sleep(6)
+    executions = in_memory(cluster)
+    assert executions["n1"] + executions["n3"] == 90
+
+
+@virtual_time
+async def test_a_single_lost_run_is_found_among_many(node):
+    await launch(node, "buy", range(200))
+    await asyncio.sleep(6)
+    counts.clear()
+    [recovery] = await node.system._shared.records.recorded(node.actor(Order, 150)._reference)
+    assert recovery.at in RUNNING_RUN_DUES
+    node.system._cells[recovery.call.target].durable.turns.commits.lose("the test says so")
+    await asyncio.sleep(20)
+    assert counts["recoveries"] == 1
+
+
+@virtual_time
+async def test_recoveries_are_timed_again_beside_a_member_that_knows_no_marks(node):
+    await launch(node, "work", range(30))
+    await asyncio.sleep(3)
+    records = node.system._shared.records
+    assert len(await records._calls_after((RUNNING_RUN_DUES.start, 0), 100)) == 30
+    node.system._workflows.engine.has_runners = lambda: False
+    await asyncio.sleep(3)
+    assert await records._calls_after((RUNNING_RUN_DUES.start, 0), 100) == []
+    assert counts["steps"] == 30
+
+
+async def keep_loop_busy(seconds_per_round):
+    while True:
+        asyncio.get_running_loop().jump(seconds_per_round)
+        counts["rounds"] += 1
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("seconds_per_round", [0.001, 0.01])
+@virtual_time
+async def test_launches_get_the_same_share_of_a_fast_and_a_slow_node(node, seconds_per_round):
+    await launch(node, "buy", range(120))
+    await asyncio.sleep(1)
+    busy = asyncio.create_task(keep_loop_busy(seconds_per_round))
+    await launch(node, "nap", range(200, 220))
+    busy.cancel()
+    assert 10 * 20 <= counts["rounds"] <= 20 * 20
+
+
+@virtual_time
+async def test_runs_that_wake_give_way_to_a_backlog(node):
+    await launch(node, "nap", range(200, 250))
+    await launch(node, "buy", range(120))
+    await asyncio.sleep(29.99)
+    busy = asyncio.create_task(keep_loop_busy(0.001))
+    await asyncio.sleep(0.1)
+    assert 0 < counts["wakes"] < 25
+    busy.cancel()
+    await asyncio.sleep(0.1)
+    assert counts["wakes"] == 50
+
+
+@virtual_time
+async def test_a_launch_that_would_wait_too_long_is_refused_as_not_executed(node):
+    await launch(node, "buy", range(120))
+    await asyncio.sleep(1)
+    busy = asyncio.create_task(keep_loop_busy(0.01))
+    numbers = range(200, 220)
+    launches = (node.launch(node.actor(Order, number, timeout=2).work, number) for number in numbers)
+    ends = dict(zip(numbers, await asyncio.gather(*launches, return_exceptions=True), strict=True))
+    busy.cancel()
+    await asyncio.sleep(1)
+    refused = {number: end for number, end in ends.items() if isinstance(end, Exception)}
+    assert {(type(error), error.executed) for error in refused.values()} == {(OverloadedError, Executed.NO)}
+    assert begun.keys() == ends.keys() - refused.keys() != set()
+    assert not any(node.actor(Order, number)._reference in node.system._cells for number in refused)
+
+
+@virtual_time
+async def test_a_call_whose_probe_gets_no_turn_counts_as_waiting():
+    async def slow_probe():
+        await asyncio.sleep(2)
+        return False
+
+    probes = waits.Probes()
+    answers = await asyncio.gather(*(probes.ask(slow_probe, patience=3) for _ in range(1_000)))
+    assert Counter(answers) == {False: 32, True: 968}
