@@ -23,7 +23,7 @@ from orbit_lite.http2.http2_config import DEFAULT_WINDOW, Http2Config
 from orbit_lite.http2.lending import Lending, Reserve, first_window
 from orbit_lite.http2.settings import LARGEST_WINDOW, PeerSettings
 from orbit_lite.http2.streams import CLOSED, Stream
-from orbit_lite.http2.windows import BandwidthProbe
+from orbit_lite.http2.windows import PROBE, BandwidthProbe
 
 __all__ = ["LAST_STREAM_ID", "Connection"]
 
@@ -442,6 +442,8 @@ class Connection:
 
     def reopen(self, stream: Stream, size: int) -> None:
         """Return `size` bytes to the stream's window after `took`, since their messages are complete."""
+        if self.probe is not None and self.probe.received(size, self.now):
+            self.ping(PROBE)
         if self._lending is not None:
             size -= self._lending.repay(stream.id)
             self._lend()

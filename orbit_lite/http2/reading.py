@@ -431,8 +431,11 @@ class FrameReader:
             if not stream.can_send:
                 h2.finish(stream)
         probe = h2.probe
-        if probe is not None and size and probe.received(size, h2.now):
-            h2.ping(PROBE)
+        if probe is not None and size:
+            if probe.round_trip:
+                probe.arrived(size, h2.now)
+            if h2.config.request_budget is None and probe.received(size, h2.now):  # a server counts only what was read
+                h2.ping(PROBE)
 
     def _add_data(self, stream: Stream, data: bytes, size: int, ends: bool) -> None:
         events = self._events

@@ -17,7 +17,7 @@ PROBE = b"bdpprobe"
 #: Seconds without a probe once two in a row have found the window large enough. Else each long message causes a PING.
 _REST = 0.1
 #: Fewest bytes and seconds from which a rate is computed.
-_SAMPLE_BYTES = 48 * 1024
+_SAMPLE_BYTES = 20 * 1024
 _SAMPLE_TIME = 0.001
 
 
@@ -38,7 +38,7 @@ class BandwidthProbe:
 
     def __init__(self, window: int, largest: int) -> None:
         self.window = window
-        #: Seconds that the peer took to acknowledge our first SETTINGS.
+        #: Seconds; 0 if it is unknown, or so short that doubling is fast enough.
         self.round_trip = 0.0
         #: The window that the highest rate so far would need: twice its bytes in a round trip.
         self.needed = 0
@@ -49,8 +49,13 @@ class BandwidthProbe:
         self._is_under_way = False
         self._rests_until: float | None = None  # None unless the last probe has found the window large enough
 
-    def received(self, size: int, now: float = 0.0) -> bool:
-        """Count received DATA. Return whether to send a PING with PROBE now."""
+    def note_round_trip(self, seconds: float) -> None:
+        """Note how long the peer took to acknowledge our first SETTINGS."""
+        if seconds > _SAMPLE_TIME:
+            self.round_trip = seconds
+
+    def arrived(self, size: int, now: float) -> None:
+        """Count DATA for the rate, as soon as it arrives."""
         if now - self._burst_at > self.round_trip / 4:  # else the pause before a burst would hide its rate
             self._burst = 0
             self._burst_at = now
@@ -58,6 +63,9 @@ class BandwidthProbe:
         if self._burst >= _SAMPLE_BYTES:
             rate = self._burst / max(now - self._burst_at, _SAMPLE_TIME)
             self.needed = max(self.needed, min(int(2 * rate * self.round_trip), self._largest))
+
+    def received(self, size: int, now: float = 0.0) -> bool:
+        """Count received DATA. Return whether to send a PING with PROBE now."""
         if self.window >= self._largest or (self._rests_until is not None and now < self._rests_until):
             return False
         self._bytes += size

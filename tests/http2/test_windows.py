@@ -36,6 +36,16 @@ def test_a_window_that_was_filled_within_a_round_trip_doubles() -> None:
     assert probe.window == 2000
 
 
+@given(st.sampled_from([500_000, 2_000_000, 20_000_000]), st.sampled_from([0.06, 0.2, 100]))
+def test_the_first_burst_after_a_pause_tells_what_the_link_needs(rate: int, pause: float) -> None:
+    probe = BandwidthProbe(1000, 16 * MIB)
+    probe.note_round_trip(0.2)
+    probe.arrived(10, 1.0)
+    for sent in range(0, 128 * 1024, 1400):
+        probe.arrived(1400, 1.0 + pause + sent / rate)
+    assert 2 <= probe.needed / (rate * 0.2) < 2.2
+
+
 def test_the_largest_window_is_the_end() -> None:
     probe = BandwidthProbe(1000, 1500)
     assert probe.received(1000)
