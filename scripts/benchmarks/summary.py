@@ -14,7 +14,7 @@ from benchmarks import headline
 from benchmarks.actors import actors, burst, durable, live, outbox, queued_jobs, queues, shards, steps, tasks, workflows
 from benchmarks.actors.commit import CALLS, COMMIT, COUNTS, STAGES
 from benchmarks.cluster import containers, distance, etcd, failover, raft
-from benchmarks.network import balancing, costs, drop_in, first_reply, memory, stream, telemetry, tls, unary
+from benchmarks.network import balancing, costs, drop_in, first_reply, links, memory, stream, telemetry, tls, unary
 from benchmarks.network import table as echo_table
 from benchmarks.operations import following
 from benchmarks.results import Results, Spread
@@ -89,6 +89,11 @@ TABLES = {
         Figure("full TLS handshakes/s", "tls", tls.WHOLE, peers=(REFERENCE,)),
         _against("tiny calls/s with metrics ÷ without", "telemetry", telemetry.METRICS, telemetry.OFF),
         _against("tiny calls/s with 1 % traced ÷ without", "telemetry", telemetry.TRACES, telemetry.OFF),
+    ),
+    links.LINKS: tuple(
+        Figure(f"{transfer.at(delay)}, ms", links.LINKS, transfer.at(delay), "ms", (REFERENCE,))
+        for delay in links.DELAYS
+        for transfer in links.TRANSFERS
     ),
     "balancing": tuple(Figure(f"{case}: p99, µs", "balancing", case, "p99_us") for case in balancing.CASES),
     "actors": (
