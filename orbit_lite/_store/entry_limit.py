@@ -18,6 +18,8 @@ _TICK: Final = _MAX_BLOCK / 8
 MIN_ITEMS: Final = 32
 #: The limit until an entry was measured.
 _FIRST_ITEMS: Final = 128
+#: Seconds for which a measurement allows more than that. The next burst may have items that cost more.
+_MEMORY: Final = 2.0
 #: The limit is at most this multiple of the last entry that was measured.
 _MAX_GROWTH: Final = 4
 #: So many bytes of a commit count as one more item.
@@ -29,10 +31,7 @@ class EntryLimit:
 
     def __init__(self) -> None:
         self.items = _FIRST_ITEMS
-
-    def forget(self) -> None:
-        """Note that the journal is idle. The next burst may have items that cost more."""
-        self.items = min(self.items, _FIRST_ITEMS)
+        self._expiry: asyncio.TimerHandle | None = None
 
     async def measure(self, items: int, sending: Awaitable[None]) -> None:
         """Await the sending of an entry of so many items, and set the limit by the longest block of the loop."""
@@ -46,6 +45,8 @@ class EntryLimit:
             looked = loop.time()
             timer = loop.call_later(_TICK, look)
 
+        if self._expiry is not None:
+            self._expiry.cancel()
         timer = loop.call_later(_TICK, look)
         try:
             await sending
@@ -54,3 +55,7 @@ class EntryLimit:
             timer.cancel()
         longest = max(longest, loop.time() - looked)
         self.items = max(MIN_ITEMS, int(items * min(_MAX_BLOCK / longest, _MAX_GROWTH)))
+        self._expiry = loop.call_later(_MEMORY, self._expire)
+
+    def _expire(self) -> None:
+        self.items = min(self.items, _FIRST_ITEMS)

@@ -512,7 +512,6 @@ class Journal:
             raise
         finally:
             self._sending = None
-            self._limit.forget()
 
     async def _send(self, entry: _Entry, taken: int) -> None:
         """Send an entry, and tell its callers how it has ended. taken: how many had come since the entry before."""

@@ -19,6 +19,7 @@ from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.backlog.admission import Admission
+from orbit_lite._actors.backlog.pacing import Strain
 from orbit_lite._actors.backlog.waits import Waits, current_waits
 from orbit_lite._actors.scheduled.corrections import MAX_REFUSED_MS, Corrections, correction, next_round
 from orbit_lite._actors.scheduled.problems import read_problem, write_problem
@@ -40,17 +41,17 @@ _log = logging.getLogger("orbit_lite.records")
 
 #: Calls that are under way at once, not counting slow ones: else slow receivers would keep everybody waiting.
 _AT_ONCE: Final = 64
+#: The same while the event loop has long rounds.
+_AT_ONCE_IN_STRAIN: Final = 8
 #: Calls that are under way at once, with the slow ones.
 _MAX_UNDER_WAY: Final = 20_000
-#: So many slow calls let one more call begin.
+#: So many slow calls let one more call begin, up to twice the usual number.
 _SLOW_PER_EXTRA: Final = 4
 #: Seconds after which a call is slow.
 _SLOW: Final = 0.05
 #: That time doubles with each `_AT_ONCE` actors that have drivers under way, so often at most. Drivers are short, so
 #: if many actors are slow to answer them, the nodes are busy, and further calls would only make that worse.
 _MAX_DOUBLINGS: Final = 9
-#: Calls that one scan begins, at most: they all take their first step in one round of the event loop.
-_MAX_PER_SCAN: Final = 2 * _AT_ONCE
 #: So many times the lag of the event loop is added to `_SLOW`: a busy node needs no more calls.
 _LAGS: Final = 10
 #: Least seconds between two scans of a busy cluster, so that it does not scan once per entry.
@@ -145,6 +146,7 @@ class Deliveries:
         self._missed: int | None = None
         self._doubts = _DOUBTS
         self._lag = 0.0
+        self._strain = Strain()
         # Drivers do not queue behind the others.
         self._for_methods = Admission(1, _AT_ONCE)
         self._for_drivers = Admission(_AT_ONCE, _AT_ONCE)
@@ -221,12 +223,7 @@ class Deliveries:
             await self._check_clock()
         now = self._now()
         moment = asyncio.get_running_loop().time()
-        doublings = min(self._for_drivers.actors // _AT_ONCE, _MAX_DOUBLINGS)
-        slow = _SLOW * 2**doublings + _LAGS * self._lag
-        while self._quick and moment - next(iter(self._quick.values())) >= slow:
-            del self._quick[next(iter(self._quick))]
-        extra = (len(self._under_way) - len(self._quick)) // _SLOW_PER_EXTRA
-        free = min(_AT_ONCE + extra - len(self._quick), _MAX_UNDER_WAY - len(self._under_way), _MAX_PER_SCAN)
+        free = self._room(moment)
         held = self._last_held()
         if held is None:
             due = await self._store.take_due(now, max(0, free), self._under_way)
@@ -253,6 +250,16 @@ class Deliveries:
             )
             task.add_done_callback(partial(self._ended, call.number))
         return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
+
+    def _room(self, moment: float) -> int:
+        """Return how many more calls may begin. They all take their first step in one round of the event loop."""
+        at_once = _AT_ONCE_IN_STRAIN if self._strain.is_on() else _AT_ONCE
+        doublings = min(self._for_drivers.actors // at_once, _MAX_DOUBLINGS)
+        slow = _SLOW * 2**doublings + _LAGS * self._lag
+        while self._quick and moment - next(iter(self._quick.values())) >= slow:
+            del self._quick[next(iter(self._quick))]
+        extra = min((len(self._under_way) - len(self._quick)) // _SLOW_PER_EXTRA, at_once)
+        return min(at_once + extra - len(self._quick), _MAX_UNDER_WAY - len(self._under_way))
 
     def _new_drivers(self, held: int, state: RecordsState) -> list[StoredCall]:
         last = state.head.last_number

@@ -108,7 +108,7 @@ async def test_upkeep_does_not_grow_with_the_waiting_runs(node, method, runs):
     await asyncio.sleep(100)
     assert node.system._workflows.executions >= runs - 20
     assert counts["recoveries"] <= 20
-    assert 0 < counts["marks read"] <= 65 * 100
+    assert 0 < counts["marks read"] <= 33 * 100
 
 
 @pytest.mark.parametrize("fault", ["kill", "restart"])
@@ -183,7 +183,7 @@ async def test_launches_get_the_same_share_of_a_fast_and_a_slow_node(node, secon
     busy = asyncio.create_task(keep_loop_busy(seconds_per_round))
     await launch(node, "nap", range(200, 220))
     busy.cancel()
-    assert 10 * 20 <= counts["rounds"] <= 20 * 20
+    assert 40 * 20 <= counts["rounds"] <= 60 * 20
 
 
 @virtual_time
@@ -213,6 +213,26 @@ async def test_a_launch_that_would_wait_too_long_is_refused_as_not_executed(node
     assert {(type(error), error.executed) for error in refused.values()} == {(OverloadedError, Executed.NO)}
     assert begun.keys() == ends.keys() - refused.keys() != set()
     assert not any(node.actor(Order, number)._reference in node.system._cells for number in refused)
+
+
+@virtual_time
+async def test_launches_that_come_together_do_not_block_a_slow_node_together(node, monkeypatch):
+    start = Operations.serve_start
+    starts_by_round = Counter()
+
+    def slow_start(*arguments):
+        asyncio.get_running_loop().jump(0.05)
+        starts_by_round[counts["rounds"]] += 1
+        return start(*arguments)
+
+    monkeypatch.setattr(Operations, "serve_start", slow_start)
+    await launch(node, "nap", range(40))  # the node learns that it is slow
+    starts_by_round.clear()
+    busy = asyncio.create_task(keep_loop_busy(0.01))
+    await launch(node, "work", range(40))
+    busy.cancel()
+    assert starts_by_round.total() == 40
+    assert max(starts_by_round.values()) <= 10
 
 
 @virtual_time

@@ -6,18 +6,19 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from orbit_lite._actors.backlog.pacing import PacedLine
+from orbit_lite._actors.backlog.pacing import PacedLine, Strain
 from orbit_lite._actors.call import ActorCall
+from orbit_lite.errors import OverloadedError
 from orbit_lite.model.records import UPKEEP, is_scheduled
 
-#: From so many waiting steps and calls on, launches and upkeep give way.
+#: From so many waiting steps and calls on, launches and upkeep give way. They also do while the loop is strained.
 _LONG_BACKLOG: Final = 100
-#: Launches then pause for one round of the event loop for so many waiting steps and calls,
-_WAITING_PER_ROUND: Final = 10
+#: Rounds of the event loop for which each line then pauses after a call.
+_ROUNDS: Final = 4
+#: Launches, which are no accepted work, pause for one more round for so many waiting steps and calls,
+_WAITING_PER_ROUND: Final = 2
 #: up to so many rounds.
 _MAX_LAUNCH_ROUNDS: Final = 50
-#: Rounds for which upkeep then pauses. It is accepted work, so it goes faster than launches.
-_UPKEEP_ROUNDS: Final = 4
 
 _UPKEEP_BYTES: Final = tuple(start.encode() for start in UPKEEP)
 
@@ -39,6 +40,7 @@ class Intake:
 
     def __init__(self, backlog: Callable[[], int]) -> None:
         self._backlog = backlog
+        self.strain = Strain()
         self._launches = PacedLine(self._launch_rounds)
         self._upkeep = PacedLine(self._upkeep_rounds)
 
@@ -46,18 +48,25 @@ class Intake:
         """Return whether a launch must wait. Accepted work needs its launches to end, and a transaction holds locks."""
         if call.is_accepted or call.transaction is not None:
             return False
-        return bool(self._launches.waiting) or self._backlog() >= _LONG_BACKLOG
+        return bool(self._launches.waiting) or self._is_busy()
 
     async def admit_launch(self, call: ActorCall) -> None:
         """Let a launch wait for at most half of its time. Raises OrbitError: it is not executed."""
-        await self._launches.wait(call, (call.deadline - asyncio.get_running_loop().time()) / 2)
+        patience = (call.deadline - asyncio.get_running_loop().time()) / 2
+        if not await self._launches.wait(call, patience) and self._backlog() >= _LONG_BACKLOG:
+            raise OverloadedError(f"{call} was not executed: {self._backlog()} steps and calls wait on its node")
 
     async def admit_upkeep(self, call: ActorCall) -> None:
         """Let a call for which `is_upkeep` holds wait. Raises OrbitError: it is not executed."""
         await self._upkeep.wait(call)
 
+    def _is_busy(self) -> bool:
+        return self.strain.is_on() or self._backlog() >= _LONG_BACKLOG
+
     def _launch_rounds(self) -> int:
-        return min(self._backlog() // _WAITING_PER_ROUND, _MAX_LAUNCH_ROUNDS)
+        if not self._is_busy():
+            return 0
+        return min(_ROUNDS + self._backlog() // _WAITING_PER_ROUND, _MAX_LAUNCH_ROUNDS)
 
     def _upkeep_rounds(self) -> int:
-        return _UPKEEP_ROUNDS if self._backlog() >= _LONG_BACKLOG else 0
+        return _ROUNDS if self._is_busy() else 0

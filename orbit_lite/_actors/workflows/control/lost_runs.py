@@ -24,7 +24,7 @@ from orbit_lite.model.records import RUNNING_RUN_DUES
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Marks that are read, and fired, at once.
-_PAGE: Final = 64
+_PAGE: Final = 32
 #: Seconds between two checks while there are marks. Without marks the pause doubles, since a commit may come late,
 _MIN_PAUSE: Final = 1.0
 #: up to so many seconds.
@@ -130,5 +130,5 @@ async def _fire(records: Records, due: int, numbers: Sequence[int]) -> None:
     for pause in _DELIVERY_PAUSES:
         await asyncio.sleep(pause)
         undelivered = await records._calls_at(now, _PAGE)  # noqa: SLF001
-        if len(undelivered or ()) <= _PAGE // 4:
+        if len(undelivered or ()) <= _PAGE // 2:
             return

@@ -31,6 +31,7 @@ class Executions:
         if not host.is_on_loop:
             host.loop.call_soon_threadsafe(self.begin, run_id, context=Context())
         elif run_id not in self.by_run and not host.is_closed:
+            host.engine.intake.strain.measure()
             self.by_run[run_id] = Execution(self._services, run_id, origin, self.by_run, self.begin)
 
     def begin_new(self, run: RunRow) -> None:
