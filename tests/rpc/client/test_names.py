@@ -17,8 +17,9 @@ def slow_lookups(seconds, *failures):
     asked = []
 
     async def look_up(host, port, **_):
-        asked.append(host)
-        await asyncio.sleep(seconds)
+        if host != "127.0.0.1":  # uvloop asks for numbers, too
+            asked.append(host)
+            await asyncio.sleep(seconds)
         if len(asked) <= len(failures):
             raise failures[len(asked) - 1]
         return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.1", port))]
