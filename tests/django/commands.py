@@ -19,7 +19,7 @@ def in_project(code, *arguments):
 
 
 def run_checks(name):
-    python("-m", "pytest", "--noconftest", "-p", "no:cacheprovider", CHECKS / name)
+    python("-m", "pytest", "--noconftest", "--tb=short", "-p", "no:cacheprovider", CHECKS / name)
 
 
 def outcomes(*result_ids):

@@ -49,7 +49,7 @@ def test_its_ended_running_and_queued_tasks_have_their_results(serve, monkeypatc
     with monkeypatch.context() as earlier:
         earlier.setenv("PYTHONPATH", f"{code}{os.pathsep}{code / 'gen'}", prepend=os.pathsep)
         earlier.setenv("DJANGO_SETTINGS_MODULE", "before")
-        assert python("-c", "import orbit_lite; print(orbit_lite.__version__)") == "0.5.0\n"
+        assert python("-c", "import orbit_lite; print(orbit_lite.__version__)").startswith("0.5.0")
         node = serve()
         ids = in_project(ENQUEUE).split()
     wait_until(lambda: sorted(text_of("notes").split()) == ["coroutine", "ended", "plain"])

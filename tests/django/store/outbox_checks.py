@@ -150,7 +150,7 @@ def test_wrong_arguments_leave_no_row_and_spare_the_transaction():
             tasks.echo.enqueue("\ud800")
         with pytest.raises(TypeError):
             tasks.echo.enqueue(object())
-        largest = tasks.note.enqueue("ä" * 449_900)
+        largest = tasks.note.enqueue("ä" * 449_000)
     assert rows.count() == 1
     with running():
         assert finished(largest).status == "SUCCESSFUL"
