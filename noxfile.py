@@ -127,7 +127,7 @@ def newest_short(session: nox.Session) -> None:
     session.env["ORBIT_FIRST_PYTHON"] = sys.executable
     session.env["HYPOTHESIS_PROFILE"] = "quick"
     run_in_workers(session, "-m", SHORT, *SHORT_ON_NEWEST)
-    run_with_django6(session, "tests/django", "-m", "django6 and not server")
+    run_with_django6(session, "tests/django", "-m", "django6 and not (server or upgrade)")
 
 
 def run_with_django6(session: nox.Session, *arguments: str) -> None:

@@ -143,7 +143,8 @@ class _InWorker:
         self.__qualname__ = task.module_path  # messages show it
         self._attempt = replace(attempt, task=None)
         # Django would pickle only the function's path. Then the import of its module would count as the task's time.
-        self._make_task = partial(type(task), **{field.name: getattr(task, field.name) for field in fields(task)})
+        task_class: Any = type(task)
+        self._make_task = partial(task_class, **{field.name: getattr(task, field.name) for field in fields(task)})
 
     def __call__(self) -> Attempt:
         attempt = replace(self._attempt, task=self._make_task())

@@ -72,7 +72,7 @@ class _OutboxFeeder:
             try:
                 self._feed(_own_table())
             except Exception as error:  # noqa: BLE001  # each driver has errors of its own
-                if self._is_running and self._may_log(""):
+                if not self._stopped.done() and self._may_log(""):
                     _log.warning("the outbox cannot be read; is its database up and migrated? %r", error)
                 self._rest(_OUTAGE_PAUSE)
             close_connections()
