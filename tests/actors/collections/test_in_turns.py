@@ -344,7 +344,8 @@ async def test_a_scan_skips_the_items_that_are_dropped_meanwhile(chat):
 @pytest.mark.parametrize("is_reversed", [False, True])
 @pytest.mark.parametrize("page", [1, 2])
 @virtual_time
-async def test_a_scan_finds_a_deleted_row_that_is_back_when_its_next_page_comes(chat, is_reversed, page):
+async def test_a_scan_finds_a_deleted_row_that_is_back_when_its_next_page_comes(chat, is_reversed, page, monkeypatch):
+    monkeypatch.setattr("orbit_lite._actors.collections.access._GROWTH", 4)  # so the scan has a third page
     read, pages = chat.records.read, []
 
     async def script(me):
