@@ -28,7 +28,8 @@ RECEIPTS_TAG = "orbit-lite.receipts"
 #: The version of the rows of steps, and the tag of a member that replays them. 3: the slots of calls in queues, and
 #: cleanup that is found by its structure, for which release 0.3.0 would pause a run; and the rows of failures and
 #: traces, which it would never delete. 4: delayed runs, which release 0.4.0 could start early. 5: steps that
-#: outlive their node's lease, which release 0.5.0 would begin again while they run.
+#: outlive their node's lease, which release 0.5.0 would begin again while they run; and the marks of running runs,
+#: which it would never fire.
 STEPS_VERSION = 5
 STEPS_TAG = "orbit-lite.steps"
 #: The tag with the mark of a member's process; see `services.actors._marks`.

@@ -244,3 +244,16 @@ async def test_a_call_whose_probe_gets_no_turn_counts_as_waiting():
     probes = waits.Probes()
     answers = await asyncio.gather(*(probes.ask(slow_probe, patience=3) for _ in range(1_000)))
     assert Counter(answers) == {False: 32, True: 968}
+
+
+@virtual_time
+async def test_runs_that_are_slow_to_wake_keep_further_runs_on_disk(node, monkeypatch):
+    async def slow_wake(*_, **__):
+        counts["wakes"] += 1
+        await asyncio.sleep(20)
+
+    monkeypatch.setattr("orbit_lite._actors.scheduled.deliveries._AT_ONCE", 4)
+    monkeypatch.setattr(Operations, "when_due", slow_wake)
+    await launch(node, "nap", range(100))
+    await asyncio.sleep(35)
+    assert 4 < counts["wakes"] <= 40
