@@ -26,7 +26,7 @@ from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 _Result = TypeVar("_Result")
 
-_FAULTS = {**FAULTS, "ambush at a step": 6, "outage in a step": 6}
+_FAULTS = {**FAULTS, "ambush at a step": 6}
 #: What workflows should bring about. A batch in which one never occurred has not tested it.
 WORKFLOW_EFFECTS = (
     "ambush at a step",
@@ -48,9 +48,9 @@ _PAUSE = 0.2
 _LONG_PATIENCE = 30.0
 _PATIENT = 0.7
 #: Seconds for which an "outage in a step" cuts off a node: its runs are recovered elsewhere meanwhile.
-_OUTAGE = 12.0
-#: The share of seeds in which no process dies. In the others, few processes outlive an outage.
-_WITHOUT_KILLS = 0.35
+_OUTAGE = 14.0
+#: The share of seeds that have such an outage. No process dies in them, or few would outlive it.
+_WITH_OUTAGE = 0.35
 
 
 def run_workflows(
@@ -71,7 +71,6 @@ class _WorkflowSimulation(ClusterSimulation):
     """Launches are actions like the faults, so shrinking leaves out those that do not matter."""
 
     _expected = (Refusal,)
-    _end = TROUBLE + _OUTAGE / 2
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool) -> None:
         super().__init__(seed, nodes, plan, traced=traced)
@@ -94,6 +93,7 @@ class _WorkflowSimulation(ClusterSimulation):
         if self._has_outage and name.endswith(" outside") and not self.is_healing:
             self._has_outage = False
             self._note(f"is cut off in {name}", member.node_id)
+            self._end = max(self._end, self.world.now + _OUTAGE)
             self.world.after(0.0, self._strike, "isolation", member, _OUTAGE, 0.0)
         yield
         self._model.end_attempt(name)
@@ -106,7 +106,8 @@ class _WorkflowSimulation(ClusterSimulation):
         random = self.world.stream("workflows")
         runs = [Action(random.uniform(1.0, TROUBLE - 3.0), "launch", (random.random(), 0.0, 0.0)) for _ in range(_RUNS)]
         weights = _FAULTS
-        if random.random() < _WITHOUT_KILLS:
+        if random.random() < _WITH_OUTAGE:
+            runs.append(Action(random.uniform(1.0, TROUBLE / 3), "outage in a step", (0.0, 0.0, 0.0)))
             weights = {kind: weight for kind, weight in _FAULTS.items() if not kind.startswith(("kill", "ambush"))}
         faults = draw_weighted(self.world.stream("faults"), weights, (0.5, 1.0, 2.0, 4.0), 1.0, TROUBLE)
         return in_order([*runs, *faults])
