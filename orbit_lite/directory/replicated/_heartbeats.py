@@ -30,6 +30,8 @@ AskWitness: TypeAlias = Callable[[NodeId, Renew | Testify], Awaitable[Answer]]
 _HASTE: Final = 1 / 8
 #: Shortest wait in seconds. A wait for a rounding error would never end in virtual time.
 _MOMENT: Final = 0.001
+#: Up to so many members, learners get heartbeats, too. That costs no more than the largest number of voters does.
+_FEW_MEMBERS: Final = 7
 
 
 @dataclass(eq=False, repr=False)
@@ -131,10 +133,16 @@ class Heartbeats:
             if (leader := self._unheard_leader()) is not None:
                 self._begin(leader, self._probe, leader)
             elif is_needed and registration.failure is None:
-                for witness in sorted(self._voters | self._named):
+                for witness in sorted(self._voters | self._named | self._possible_voters):
                     self._begin(witness, self._renew, witness)
             self._choose_length()
             await asyncio.sleep(interval * _HASTE if self._is_in_haste(began) else interval)
+
+    @property
+    def _possible_voters(self) -> frozenset[NodeId]:
+        """The members to stay connected to: a majority may need a new voter at once, and a dial can outlast a lease."""
+        members = self._log.get_cluster_nodes()
+        return frozenset(members if len(members) <= _FEW_MEMBERS else ())
 
     def _is_in_haste(self, now: float) -> bool:
         """Return whether the last heartbeat was in vain, and the next one is worth sending early."""

@@ -139,7 +139,7 @@ class Town:
     async def start(self, name: NodeId, voters=NAMES) -> None:
         machine = DirectoryMachine()
         node = self.consensus[name] = RaftConsensus(
-            name, voters, store=self.stores[name], machines={"directory": machine}
+            name, voters, store=self.stores[name], machines={"directory": machine}, join=name not in voters
         )
         self.network.cut = {pair for pair in self.network.cut if name not in pair}
         await self.network.start(node)
@@ -281,6 +281,40 @@ async def test_delays_that_grow_cost_no_lease(monkeypatch: pytest.MonkeyPatch) -
         await asyncio.sleep(25.0)
         assert not town.lost
         assert {_leases.length_of(record.register) for record in town.directories[A].machine.nodes.values()} == {2.0}
+
+
+@pytest.mark.parametrize("phase", [0.0, 0.1, 0.2, 0.3])  # of the heartbeats
+@virtual_time
+async def test_distant_learners_become_voters_and_nobody_loses_a_lease(phase: float) -> None:
+    town = Town()
+    ask, carry, connected = town.ask, town.network.carry, set()
+
+    async def carry_far(*message):
+        await asyncio.sleep(2 * town.delay)
+        return await carry(*message)
+
+    async def ask_from_afar(asker, witness, request):
+        if (asker, witness) not in connected:
+            await asyncio.sleep(0.8)  # the handshakes of TCP, TLS and HTTP/2
+            connected.add((asker, witness))
+        answer = await ask(asker, witness, request)
+        await asyncio.sleep(town.delay)
+        return answer
+
+    town.ask, town.network.carry, town.delay = ask_from_afar, carry_far, 0.1
+    await town.start(A, (A,))
+    await asyncio.sleep(3.0)
+    for name in B, C:
+        await town.start(name, ())
+        await town.consensus[A].add_node(name, learner=True)
+    await asyncio.sleep(10.0 + phase)
+    for name in B, C:
+        await town.consensus[A].promote(name)
+        await asyncio.sleep(2.0)
+    lost = list(town.lost)
+    for name in NAMES:
+        await town.kill(name)
+    assert not lost
 
 
 @virtual_time
