@@ -35,7 +35,8 @@ _MIN_SHARE = 0.1
 _LATE = 0.1
 #: Seconds without an answer to the leader after which a member counts as down.
 _SILENCE = 2.0
-#: A leader must reach its followers several times within an election timeout.
+#: Round trips that must fit into an election timeout (pre-vote, vote, first entry), and those of a proposed timeout.
+_FEWEST_ROUNDS = 3
 _ROUNDS = 5
 #: Seconds before its expiry from which an overdue certificate is urgent.
 _URGENT = 86_400
@@ -245,7 +246,7 @@ def _members(cluster: _Cluster) -> _Found:
                 f"{patient.name} has left consensus: {patient.raft.failure}",
                 "fix that, then restart it",
             )
-        elif _is_removed(patient):
+        elif patient.raft is not None and not patient.raft.waits and _is_removed(patient):
             fix = f"stop it; to take it back, start it with --join and an empty --data-dir (now {_folder(patient)})"
             yield Verdict.BAD, f"{patient.name} was removed from the cluster, and still runs", fix
         elif problem:
@@ -338,7 +339,7 @@ def _timeouts(cluster: _Cluster) -> _Found:
     slowest, one, other = max(trips, default=(0.0, "", ""))
     disk = max((found.sync or 0.0 for _, found in cluster.examined), default=0.0)
     needed = _ROUNDS * (slowest + disk)
-    if timeouts and needed > (shortest := min(timeouts.values())):
+    if timeouts and _FEWEST_ROUNDS * (slowest + disk) > (shortest := min(timeouts.values())):
         way = f"{one} needs {_ms(slowest)} to {other} and back" if slowest > disk else f"a disk needs {_ms(disk)}"
         yield (
             Verdict.BAD,

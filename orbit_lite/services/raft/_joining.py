@@ -31,6 +31,8 @@ _log = logging.getLogger("orbit_lite.node")
 _PAUSE = Backoff(0.1, 5.0)
 #: Attempts after which we warn with the reason for the wait: a cluster that starts has no leader at first.
 _PATIENCE = 8
+#: Seconds between two looks at the log.
+_POLL = 0.02
 
 
 @dataclass(eq=False, repr=False)
@@ -78,14 +80,22 @@ class Joining:
                 except OrbitError as error:  # a full disk, say: without the note, a removed node would join again
                     reason = f"it cannot note that it is a member: {error}"
                 else:
-                    consensus.waits = ""
                     _log.info("node %s is a member of cluster %s", consensus.node_id, consensus.cluster_id)
+                    await self._await_own_entry()
                     return
             tries += 1
             if tries == _PATIENCE or (tries > _PATIENCE and reason != consensus.waits):
                 _log.warning("node %s waits for its cluster: %s", consensus.node_id, reason)
             consensus.waits = reason
             await asyncio.sleep(_PAUSE.after(tries, random.random()))
+
+    async def _await_own_entry(self) -> None:
+        """Wait until the log names this node. Until then, it looks like the log of a node that was removed."""
+        consensus = self.consensus
+        while consensus.is_running and consensus.core.configuration.member(consensus.node_id) is None:
+            consensus.waits = "it does not have the log yet"
+            await asyncio.sleep(_POLL)
+        consensus.waits = ""
 
     async def _try(self, address: str) -> str:
         """Try once. Return the reason if the join is not confirmed yet, else an empty string. Raises JoinRefused."""

@@ -144,6 +144,18 @@ def test_a_member_that_only_this_machine_cannot_reach_is_not_down() -> None:
     assert "answers other nodes, but not this machine" in found["addresses"].evidence
 
 
+def test_a_newcomer_whose_log_ends_before_its_admission_is_not_told_to_start_afresh() -> None:
+    new = patient(C, members="ab", problems=("the node has not joined its cluster yet",))
+    new = replace(new, raft=replace(new.raft, waits="it does not have the log yet"))
+    found = wrong(patient(A), patient(B), new)["members"]
+    assert "has not joined" in found.evidence
+    assert not found.fix
+
+
+def test_the_default_timeouts_suit_regions_that_are_200_ms_apart() -> None:
+    assert not wrong(patient(A, contact(B, round_trip=0.24), contact(C), sync=0.01), patient(B), patient(C))
+
+
 def test_a_removed_node_that_still_runs_is_told_how_to_come_back() -> None:
     removed = patient(C, members="ab")
     found = wrong(removed, patient(A, contact(B), members="ab"), patient(B, contact(A), members="ab"))

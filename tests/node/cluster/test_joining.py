@@ -17,6 +17,7 @@ from orbit_lite.node.settings.naming import KeptName, keep_name, kept_name
 from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
+from orbit_lite.testing._relay import Relay
 
 
 @actor("Greeter")
@@ -145,6 +146,19 @@ async def test_a_node_that_waits_says_for_what() -> None:
         while "127.0.0.1:1: cannot connect" not in one.consensus.waits:  # noqa: ASYNC110  (a reason is no event)
             await asyncio.sleep(0.01)
         assert any("has not joined its cluster yet" in problem for problem in one.readiness().problems)
+
+
+async def test_a_newcomer_whose_log_ends_before_its_admission_is_not_called_removed() -> None:
+    one_by_one = RaftConfig(max_append_entries=1, max_inflight_appends=1)
+    founding = NodeConfig(node_id="one", port=0, new_cluster=True, consensus=one_by_one)
+    async with OrbitNode(founding, actors=[Greeter]) as one, Relay(0, round_trip=0.1) as relay:
+        for key in "abcde":
+            await one.actor(Greeter, key).greet()
+        async with OrbitNode(NodeConfig(node_id="two", port=0, join=[one.url], advertise=relay.address)) as two:
+            relay.target = two.port
+            while problems := two.readiness().problems:
+                assert "removed" not in str(problems)
+                await asyncio.sleep(0.01)
 
 
 async def test_a_member_whose_disk_is_full_for_a_moment_notes_later_that_it_is_one(
