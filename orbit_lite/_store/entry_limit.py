@@ -38,6 +38,7 @@ class EntryLimit:
         loop = asyncio.get_running_loop()
         looked = loop.time()
         longest = _TICK
+        timer: asyncio.TimerHandle
 
         def look() -> None:
             nonlocal looked, longest, timer

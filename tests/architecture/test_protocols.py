@@ -88,6 +88,7 @@ SEVERAL = {
 UPWARD = {
     "_actors.OtherCoordinators": "TransactionPeers",
     "_actors.OtherNodes": "PeerStreams",
+    "_actors.OtherRunners": "RunnerPeers",
     "_admin.Node": "OrbitNode",
     "_admin.Settings": "NodeConfig",
     "_values.MessageCodec": "ProtobufCodec",

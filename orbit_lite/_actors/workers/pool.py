@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from typing import Any, Final, NamedTuple
 
+from orbit_lite._actors.step_results import read_step_result
 from orbit_lite._actors.workers import NodeAddress, NoProcesses, logs
 from orbit_lite._actors.workers.exceptions import unpack_error
 from orbit_lite._actors.workers.messages import Kind, receive, send
@@ -23,7 +24,6 @@ from orbit_lite._runtime import django
 from orbit_lite._system.children import Child
 from orbit_lite._system.processes import python_options
 from orbit_lite._values.forms import result_form
-from orbit_lite._values.step_results import read_step_result
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed
 
 #: Its arguments are `sys.path`, and those of `main`.

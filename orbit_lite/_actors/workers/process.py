@@ -14,6 +14,7 @@ from contextlib import suppress
 from contextvars import Context
 from functools import partial
 
+from orbit_lite._actors.step_results import write_step_result
 from orbit_lite._actors.workers import NodeAddress, is_importing, own_node, worker_step_key
 from orbit_lite._actors.workers.exceptions import pack_error
 from orbit_lite._actors.workers.forks import ForkRelay
@@ -25,7 +26,6 @@ from orbit_lite._runtime.pauses import limit_pauses
 from orbit_lite._system.children import attach
 from orbit_lite._system.signals import HANG_UP, TERMINATE, handling
 from orbit_lite._values.forms import result_form
-from orbit_lite._values.step_results import write_step_result
 from orbit_lite.errors import OrbitError
 
 _Outcome = tuple[Kind, bytes]

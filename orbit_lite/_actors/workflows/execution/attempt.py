@@ -30,6 +30,7 @@ from orbit_lite._actors.runs.failures import Failure, class_path
 from orbit_lite._actors.runs.links import MadeCall
 from orbit_lite._actors.runs.rows import CANCEL, StepRow
 from orbit_lite._actors.runs.states import StepEvent, StepState
+from orbit_lite._actors.step_results import write_step_result
 from orbit_lite._actors.threads import Lane, StepJobs, current_step
 from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workers import NoProcesses
@@ -46,7 +47,6 @@ from orbit_lite._actors.workflows.replay.requests import Request, Step
 from orbit_lite._actors.workflows.replay.sizes import check_size, text_of
 from orbit_lite._actors.workflows.replay.tasks.onsets import chain_of
 from orbit_lite._actors.workflows.step_waits import StepWaits
-from orbit_lite._values.step_results import write_step_result
 from orbit_lite.backoff import Backoff
 from orbit_lite.errors import OrbitError, SerializationError, TimeoutError, has_met_outage, quote
 from orbit_lite.model import Attempt

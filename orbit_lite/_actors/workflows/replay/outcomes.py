@@ -13,6 +13,7 @@ from typing import Final
 
 from orbit_lite._actors.runs.rows import RunRow, StepRow
 from orbit_lite._actors.runs.states import StepKind, StepState
+from orbit_lite._actors.step_results import read_step_result
 from orbit_lite._actors.workflows.replay.additions import may_lead_on
 from orbit_lite._actors.workflows.replay.exception_classes import ClassMoved, Reader
 from orbit_lite._actors.workflows.replay.failures import exception_in
@@ -22,7 +23,6 @@ from orbit_lite._actors.workflows.replay.requests import Request
 from orbit_lite._actors.workflows.replay.tasks.onsets import Onsets
 from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 from orbit_lite._values.changes.stamps import INPUT
-from orbit_lite._values.step_results import read_step_result
 from orbit_lite.errors import OrbitError
 
 #: The last failures of steps whose original exceptions are kept for the log.
