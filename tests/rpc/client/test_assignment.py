@@ -429,3 +429,12 @@ class AnyOrder(RuleBasedStateMachine):
 
 TestAnyOrder = AnyOrder.TestCase
 TestAnyOrder.settings = settings(max_examples=2 * settings().max_examples, stateful_step_count=40, deadline=None)
+
+
+def test_a_spare_connection_is_not_dialled_during_the_backoff() -> None:
+    pool = make()
+    open_one(pool, limit=1)
+    take(pool)
+    pool.dialling()
+    pool.dial_failed(0.0, 0.5)
+    assert (pool.dial_due(0.0), pool.dial_due(10.0)) == (None, 0.0)

@@ -96,3 +96,16 @@ def test_a_stream_that_is_cut_every_hour_does_not_open_it() -> None:
     for hour in range(9):
         breaker.failed(3600 * hour, 3600 * (hour + 1), 1.0)
     assert breaker.state(3600 * 9) is BreakerState.CLOSED
+
+
+def test_a_call_that_was_no_probe_does_not_close_it() -> None:
+    breaker = opened()
+    breaker.succeeded(0.1, 0.2)
+    assert breaker.state(0.3) is BreakerState.OPEN
+
+
+def test_a_breaker_that_is_off_never_opens() -> None:
+    breaker = Breaker(BreakerConfig(failures=None))
+    for now in range(20):
+        breaker.failed(now, now, 1.0)
+    assert not breaker.is_open

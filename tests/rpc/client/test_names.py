@@ -67,6 +67,8 @@ async def test_addresses_that_refuse_or_are_silent_are_passed_over():
         addresses = [SocketAddress(socket.AF_INET, end.getsockname()) for end in (refusing, silent, listening)]
         with await asyncio.wait_for(connect_to_any(addresses), 60) as connected:
             assert connected.getpeername() == listening.getsockname()
+        with pytest.raises(TimeoutError):  # the silent address may still answer
+            await asyncio.wait_for(connect_to_any([addresses[1], addresses[0]]), 0.5)
         with pytest.raises(ConnectionRefusedError):
             await connect_to_any(addresses[:1] * 2)
 

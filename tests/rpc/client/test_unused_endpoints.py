@@ -69,3 +69,21 @@ async def test_a_pool_without_background_tasks_forgets_as_it_meets_new_endpoints
     pool.channel(URL)
     assert known(pool) == [URL]
     await pool.close()
+
+
+@virtual_time
+async def test_a_balancer_that_closes_leaves_an_endpoint_to_its_own_channel():
+    async with serving(), ConnectionPool() as pool:
+        channel = pool.channel(URL)
+        async with BalancedChannel(URL, pool=pool) as balanced:
+            await get(balanced)
+        await asyncio.sleep(10)
+        assert await get(channel) == 1
+
+
+@virtual_time
+async def test_an_endpoint_that_was_given_up_serves_the_next_call_if_it_answers_soon():
+    async with serving(), ConnectionPool() as pool:
+        await get(channel := pool.channel(URL, retry=False))
+        pool.give_up(URL, "it seems gone")
+        assert await get(channel) == 1

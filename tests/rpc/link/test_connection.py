@@ -446,3 +446,23 @@ async def test_a_whole_request_does_not_take_the_place_of_a_call_that_has_waited
     first.release()
     assert joined.client.open_at_once(REQUEST, b"x", inf, 0) is None
     await waiting
+
+
+@pytest.mark.parametrize(("code", "is_welcome"), [(ErrorCode.NO_ERROR, True), (ErrorCode.ENHANCE_YOUR_CALM, False)])
+async def test_a_server_that_complains_welcomes_no_new_connection(pair: MakePair, code, is_welcome) -> None:
+    joined = await pair()
+    await joined.client.open_stream(request)
+    await joined.settle()
+    joined.server.close("enough", code)
+    await joined.settle()
+    assert joined.client.ended_well is is_welcome
+
+
+@pytest.mark.fast_path
+async def test_the_server_learns_that_a_whole_request_has_expired(pair: MakePair) -> None:
+    joined = await pair()
+    exchange = joined.client.open_at_once(REQUEST, b"12345", inf, 100)
+    await joined.settle()
+    exchange.expire()
+    await joined.settle()
+    assert isinstance(joined.accepted[0].failure, StreamReset)

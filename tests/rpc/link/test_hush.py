@@ -122,3 +122,16 @@ async def test_a_server_answers_at_once_after_its_clients_goaway(pair: Any) -> N
     joined.to_server.write(PING)
     await joined.settle()
     assert joined.to_client.written.endswith(PONG)
+
+
+@pytest.mark.usefixtures("_no_silence")
+async def test_the_window_update_of_a_stream_that_has_ended_waits(pair: Any) -> None:
+    joined, stream = await leaving(pair)
+    await stream.send_data(b"", end=True)
+    joined.to_server.written.clear()
+    stream.reopen(1 << 19)
+    joined.accepted[0].send_headers(((":status", "200"),), end=True)
+    await joined.settle()
+    joined.client.outbox.flush()
+    assert stream.h2.is_closed
+    assert not joined.to_server.written

@@ -173,3 +173,25 @@ async def test_new_replies_displace_only_a_part_of_the_budget_in_one_turn() -> N
     await settle()
     assert not Held(load, "d", 20).is_evicted
     assert sum(stream.is_evicted for stream in old) == 2
+
+
+async def test_more_places_may_become_free_than_calls_wait() -> None:
+    seats = Seats(0)
+    waiting = asyncio.create_task(seats.take("a"))
+    await settle()
+    seats.free = 2
+    seats.give_back()
+    await waiting
+    assert (seats.taken, seats.places.offers) == (["a"], 0)
+
+
+async def test_a_backlog_logs_no_error_when_its_last_waiters_have_gone(caplog) -> None:
+    backlog = Backlog(Load(1000), max_unsent=10)
+    backlog.count_reply(10, is_unary=True)
+    waiting = asyncio.gather(backlog.wait(), backlog.wait_for_turn("/s/M"))
+    await settle()
+    backlog.count_reply(-10, is_unary=True)
+    backlog.give_turn()
+    await waiting
+    await settle()
+    assert not caplog.records

@@ -33,6 +33,7 @@ def pushback(text: str) -> OrbitError:
         (RULE, 100, [DOWN] * 5, [1, 2, 3, 3, None]),
         (RULE, 100, [DOWN, pushback("7000"), DOWN, pushback("-1")], [1, 7, 1, None]),
         (RULE, 100, [pushback("60000")], [None]),  # beyond the deadline
+        (RULE._replace(codes={Status.NOT_FOUND}), 100, [NotFound("not yet")], [1]),
         (RULE, 52, [DOWN] * 2, [1, None]),
         (RULE, 0, [ConnectionLost("killed")] * 5, [0, 0, 0, 0, None]),
         (None, 100, [ConnectionLost("killed")], [None]),
