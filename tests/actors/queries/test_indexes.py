@@ -38,9 +38,15 @@ RUNS = []
 
 def chat(slug=Annotated[str | None, Unique], posts=int, default=None, **options):
     """Return a version of the class Chat."""
+    slug_type, posts_type = slug, posts
+
+    @dataclass
+    class Room:  # its source shows that the defaults are literals, so a new actor saves nothing
+        slug: slug_type = None
+        posts: posts_type = 0
 
     class Chat:
-        __annotations__ = {"state": make_dataclass("Room", [("slug", slug, default), ("posts", posts, 0)])}
+        state: Room if default is None else make_dataclass("Room", [("slug", slug, default), ("posts", posts, 0)])
 
         async def open(self, slug):
             RUNS.append(slug)
