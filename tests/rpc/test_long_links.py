@@ -75,3 +75,27 @@ async def test_a_slow_reader_of_a_distant_server_fits_the_clients_budget():
     async with serving(delay=ROUND_TRIP / 2), connected(max_waiting=6 * MIB) as channel:
         await download(channel, 20, 600_000, pause=1)
         assert channel.dialer.load.reserve.free == 3 * MIB
+
+
+@pytest.mark.parametrize("size", [64 * KIB, 8 * MIB])
+@pytest.mark.parametrize("transfer", [upload, download])
+@virtual_time
+async def test_a_new_call_does_not_wait_for_the_end_of_a_transfer_that_fills_the_link(transfer, size, monkeypatch):
+    monkeypatch.setattr("tests.rpc.virtual.CAPACITY", 100 * KIB)
+    async with serving(delay=ROUND_TRIP / 2), connected() as channel:
+        long = asyncio.create_task(transfer(channel, 8 * MIB // size, size))
+        await asyncio.sleep(3.1 * ROUND_TRIP)
+        assert await round_trips(get(channel)) <= 3
+        assert not long.done()
+        await long
+
+
+@virtual_time
+async def test_new_calls_that_fill_the_link_do_not_stop_an_upload(monkeypatch):
+    monkeypatch.setattr("tests.rpc.virtual.CAPACITY", 50 * KIB)
+    async with serving(delay=ROUND_TRIP / 2), connected() as channel:
+        long = asyncio.create_task(upload(channel, 1, 2 * MIB))
+        await asyncio.sleep(3.1 * ROUND_TRIP)
+        short = asyncio.gather(*[upload(channel, 1, 64 * KIB) for _ in range(90)])
+        assert await round_trips(long) <= 20
+        await short
