@@ -104,6 +104,8 @@ class _Gate:
     def noted(self, call: CallContext) -> tuple[NodeId, str]:
         """Return the caller of a stream and its store if `check` would pass it now, and at once. Raises OrbitError."""
         sender, store = self._introduced(call)
+        if sender not in self.node.store.peers() and not self.node.core.is_member(sender):
+            return sender, store  # only members' stores are noted, and a node that joins knows no members yet
         if is_news(self.node.store.peers().get(sender), store):
             raise ClusterMismatch(f"the store of {sender} is not noted yet", retryable=True)
         return sender, store
@@ -179,7 +181,7 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
                 try:
                     if (known := (node.store.peers(), node.founding)) != checked:
                         caller, store = self._gate.noted(call.context)
-                        checked = known
+                        checked = known if caller in node.store.peers() else None
                     node.admit(caller, store)
                     if is_append:
                         node._receive(load_append(message, caller), reply if reply.number else NOTICE)

@@ -58,9 +58,10 @@ class Member:
             self.for_client = ssl.create_default_context(cafile=str(issued.roots))
         self.address = relay.address if issued is None else f"https://localhost:{relay.port}"
 
-    async def start(self, members, config=None, timeout=TIMEOUT, connections=None):
+    async def start(self, members, config=None, timeout=TIMEOUT, connections=None, join=False):
         self.tape = Tape()
-        self.node = RaftConsensus(self.name, NAMES, config or RaftConfig(), store=self.store, machines={"m": self.tape})
+        config = config or RaftConfig()
+        self.node = RaftConsensus(self.name, NAMES, config, store=self.store, machines={"m": self.tape}, join=join)
         pool = await self.stack.enter_async_context(ConnectionPool(connections, ssl=self.for_client))
         addresses = {member.name: member.address for member in members}
         self.transport = GrpcRaftTransport(self.name, addresses, request_timeout=timeout, pool=pool)
@@ -140,6 +141,18 @@ async def test_a_restarted_follower_catches_up_under_steady_writes_and_gets_each
     assert (follower.store.load().snapshot is not None) == by_snapshot
     assert follower.node.get_current_term() == term
     assert follower.relay.to_server.carried < 1.15 * 2 * len(LARGE)
+
+
+@pytest.mark.slow
+async def test_a_new_node_gets_its_first_entries_once(form, stack):
+    members = leader, *_ = await form()
+    await leader.node.propose("m", LARGE[:RATE])
+    new = Member(NodeId("d"), await stack.enter_async_context(Relay(0, round_trip=0.02, rate=RATE)), None)
+    stack.push_async_callback(new.stack.aclose)
+    await new.start(members, join=True)
+    await leader.node.add_node(new.name, new.address)
+    await new.wait_for(RATE)
+    assert new.relay.to_server.carried < 1.25 * RATE
 
 
 @pytest.mark.slow

@@ -8,6 +8,7 @@ import socket
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -71,6 +72,8 @@ META = SnapshotMeta(7, 2, Configuration("default", (Member(ME, "http://h:1"), Me
 
 class Double:
     """A node that gives the test's answers, and remembers its requests."""
+
+    core = SimpleNamespace(is_member=lambda node_id: True)
 
     def __init__(self, node_id: NodeId = OTHER, cluster_id: str = "default", store_id: str = "other-store") -> None:
         self.node_id = node_id
