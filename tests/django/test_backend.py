@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.django6, pytest.mark.slow, needs.any_django_tasks]
 
 
 @pytest.mark.pypy
-@pytest.mark.timeout(400)
+@pytest.mark.timeout(900)  # PyPy needs over two minutes of CPU
 def test_the_checks_inside_the_project_pass():
     run_checks("checks.py")
 

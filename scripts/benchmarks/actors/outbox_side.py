@@ -112,7 +112,7 @@ class Project(Side):
 
 def _cpu_of_servers() -> float:
     own = os.times()
-    return cpu_of_family(os.getpid()) - own.user - own.system
+    return round(cpu_of_family(os.getpid()) - own.user - own.system, 2)  # both count in hundredths
 
 
 async def main() -> None:
