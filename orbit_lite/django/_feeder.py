@@ -15,6 +15,7 @@ import asyncio
 import json
 import logging
 import math
+import threading
 import time
 from collections import defaultdict
 from concurrent.futures import FIRST_COMPLETED, Future, wait
@@ -40,6 +41,8 @@ _MAX_STARTS: Final = 32
 _CLAIM: Final = 5.0
 #: Seconds of rest while the database or the cluster serves nothing.
 _OUTAGE_PAUSE: Final = 1.0
+#: Seconds without a round after which a feeder is replaced.
+_PATIENCE: Final = 15.0
 #: The delays of a row whose run cannot be started.
 _RETRY: Final = Backoff(1.0, 30.0, growth=2.0, low=1.0, high=1.0)
 #: Seconds between two log lines about the same task, or about the database.
@@ -48,30 +51,61 @@ _LOG_INTERVAL: Final = 60.0
 
 def feed(node: FedNode) -> Stop:
     """See `Feeder`."""
-    return _OutboxFeeder(node).stop
+    return _Watchdog(node).stop
 
 
-class _OutboxFeeder:
-    """Its coroutines run in the node's event loop, and all other methods on its thread."""
+class _Watchdog:
+    """Replaces a feeder whose connection is silent, as after a failover. Django cannot interrupt a statement."""
 
     def __init__(self, node: FedNode) -> None:
         self._node = node
         self._loop = asyncio.get_running_loop()
+        self._stopped = threading.Event()
+        self._thread = start_thread(self._run, "watchdog of Django's outbox")
+
+    async def stop(self, limit: float) -> None:
+        self._stopped.set()
+        await asyncio.to_thread(self._thread.join, limit)  # a test cannot drop a database that has a connection
+
+    def _run(self) -> None:
+        feeder = _OutboxFeeder(self._node, self._loop)
+        patience = _PATIENCE
+        while not self._stopped.wait(patience) and not self._loop.is_closed():
+            if feeder.has_advanced:
+                feeder.has_advanced = False
+                patience = _PATIENCE
+            else:
+                _log.warning("the outbox's database has not answered for %g s: the node connects again", patience)
+                feeder.stop()
+                feeder = _OutboxFeeder(self._node, self._loop)
+                patience *= 2  # so a locked table collects few connections
+        feeder.stop()
+        feeder.thread.join()
+
+
+class _OutboxFeeder:
+    """Its coroutines run in the node's event loop, and its other private methods on its thread."""
+
+    def __init__(self, node: FedNode, loop: asyncio.AbstractEventLoop) -> None:
+        self._node = node
+        self._loop = loop
+        #: A round has ended or failed since the watchdog's last look.
+        self.has_advanced = False
         self._stopped: Future[bool] = Future()
         #: The starts whose outcomes are not in the table yet.
         self._starts: dict[Row, Future[Exception | None]] = {}
         self._logged_at: dict[str, float] = {}
-        self._thread = start_thread(self._run, "Django's outbox")
+        self.thread = start_thread(self._run, "Django's outbox")
 
-    async def stop(self, limit: float) -> None:
+    def stop(self) -> None:
         self._stopped.set_result(True)
-        await asyncio.to_thread(self._thread.join, limit)  # a test cannot drop a database that has a connection
 
     def _run(self) -> None:
         while self._is_running:
             try:
                 self._feed(_own_table())
             except Exception as error:  # noqa: BLE001  # each driver has errors of its own
+                self.has_advanced = True
                 if not self._stopped.done() and self._may_log(""):
                     _log.warning("the outbox cannot be read; is its database up and migrated? %r", error)
                 self._rest(_OUTAGE_PAUSE)
@@ -97,6 +131,7 @@ class _OutboxFeeder:
                 self._write_outcomes(table)
             else:
                 self._rest(_POLL)
+            self.has_advanced = True
 
     def _ask_node(self) -> bool:
         """Return whether the node takes work. So a node whose loop is stuck claims no row, either."""

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from django.apps import AppConfig
+from django.apps import AppConfig, apps
 from django.conf import settings
+from django.core import checks
 from django.core.exceptions import AppRegistryNotReady
+from django.db import connections, router
 from django.utils.module_loading import import_string
 
 __all__: list[str] = []
@@ -15,6 +17,26 @@ __all__: list[str] = []
 class OrbitConfig(AppConfig):  # type: ignore[misc]  # Django ships no types
     name = "orbit_lite.django"
     label = "orbit_lite"
+
+    def ready(self) -> None:
+        """Register the check. Django runs a backend's own checks only if the project has loaded its tasks by then."""
+        if uses_outbox():
+            checks.register(_check_transaction_mode)
+
+
+def _check_transaction_mode(**_: object) -> list[checks.CheckMessage]:
+    """SQLite fails a deferred transaction at once if it reads, and then writes while a node writes."""
+    connection = connections[router.db_for_write(apps.get_model("orbit_lite", "PendingTask"))]
+    mode = connection.settings_dict["OPTIONS"].get("transaction_mode") or "DEFERRED"
+    if connection.vendor != "sqlite" or mode.upper() != "DEFERRED":
+        return []
+    return [
+        checks.Warning(
+            'Transactions can fail with "database is locked" while a node takes tasks from the outbox.',
+            hint=f'Add "OPTIONS": {{"transaction_mode": "IMMEDIATE"}} to DATABASES["{connection.alias}"].',
+            id="orbit_lite.W001",
+        )
+    ]
 
 
 def uses_outbox() -> bool:

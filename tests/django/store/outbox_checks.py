@@ -11,6 +11,7 @@ import django
 import pytest
 from asgiref.sync import async_to_sync
 from django.apps import apps
+from django.core.checks import run_checks
 from django.core.management import call_command
 from django.db import connections, transaction
 from django.utils import timezone
@@ -85,6 +86,14 @@ def elsewhere(function):
 
 def test_the_migration_makes_the_model():
     call_command("makemigrations", check=True, dry_run=True)
+
+
+@pytest.mark.parametrize("mode", [None, "DEFERRED", "immediate", "EXCLUSIVE"])
+def test_a_check_warns_of_deferred_transactions_on_sqlite(mode, monkeypatch):
+    monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"transaction_mode": mode})
+    hints = [message.hint for message in run_checks(databases=[]) if message.id == "orbit_lite.W001"]
+    assert len(hints) == (connection.vendor == "sqlite" and mode in (None, "DEFERRED"))
+    assert all('DATABASES["outbox"]' in hint for hint in hints)
 
 
 def test_a_task_waits_in_the_table_for_any_kind_of_node():
@@ -219,6 +228,26 @@ def test_a_start_that_hangs_or_is_refused_loses_nothing(monkeypatch):
     with running():
         assert (finished(refused).return_value, refused.errors) == ([3], [])
     assert rows.filter(result_id=hanging.id).exists()
+
+
+def test_a_silent_connection_is_reported_and_replaced(monkeypatch, caplog):
+    has_due_rows = Table.has_due_rows
+    answered = threading.Event()
+    silent = []
+
+    def hang_once(table):
+        if not silent:
+            silent.append(threading.current_thread())
+            answered.wait()
+        return has_due_rows(table)
+
+    monkeypatch.setattr(Table, "has_due_rows", hang_once)
+    monkeypatch.setattr(_feeder, "_PATIENCE", 0.5)
+    with running():
+        assert finished(tasks.add.enqueue(1)).return_value == [2]
+        assert "has not answered" in caplog.text
+        answered.set()
+        silent[0].join()
 
 
 def test_urgent_rows_go_first_and_old_claims_get_half():
