@@ -7,7 +7,8 @@ from dataclasses import dataclass
 import pytest
 
 from orbit_lite import InvocationFailed, OverloadedError, WorkflowCancelled, actor, workflow
-from orbit_lite._actors.backlog import admission
+from orbit_lite._actors.backlog import admission, pacing
+from orbit_lite.errors import Executed
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
 
 KINDS = ["call", "transaction", "method", "function"]
@@ -176,3 +177,24 @@ async def test_launchers_give_way_to_other_calls_during_a_backlog(orbit, monkeyp
     await orbit.actor(Stock, 1).take(0)
     assert not launches[-1].done()
     await asyncio.gather(*launches)
+
+
+@pytest.mark.parametrize("waiting", [0, 150], ids=["only strain", "backlog"])
+@pytest.mark.parametrize("orbit", [MemoryNode], indirect=True)
+@virtual_time
+async def test_only_a_backlog_refuses_launches_and_those_never_run(orbit, monkeypatch, waiting):
+    for number in range(waiting):
+        await orbit.launch(orbit.actor(Order, number).buy, "call", 1)
+    await orbit.actor(Order, "first").buy("call", 0, None, 2)
+    # Rounds take no virtual time, so let the node remember long rounds.
+    monkeypatch.setattr(pacing, "_WEIGHT", 0)
+    intake = orbit.system._workflows.engine.intake
+    intake._launches._mean_round = 1
+    intake.strain._ends = float("inf")
+
+    launches = [orbit.launch(orbit.actor(Order, f"new {n}").buy, "call", 0, None, 1) for n in range(30)]
+    ends = await asyncio.gather(*launches, return_exceptions=True)
+    errors = [(type(end), end.executed) for end in ends if isinstance(end, Exception)]
+    assert set(errors) == ({(OverloadedError, Executed.NO)} if waiting else set())
+    await asyncio.sleep(waiting + 1)
+    assert await orbit.actor(Stock, 1).take(0) == len(ends) - len(errors) + 1
