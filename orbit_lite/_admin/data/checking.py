@@ -164,7 +164,7 @@ class Check:
         if (hosted := self.registry.get(actor.addressable_type)) is None:
             raise InvocationFailed.because(
                 f"no class has the type {quote(actor.addressable_type)}: add its module, leave it out with --type, or "
-                "see `orbit-lite actors rename`"
+                "see `orbit-lite actors rename` and `orbit-lite actors delete`"
             )
         return hosted
 

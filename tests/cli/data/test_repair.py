@@ -423,7 +423,9 @@ async def test_check_names_what_new_code_would_not_load(orbit, store, monkeypatc
         }.items():
             assert problem in found[subject]
         assert "… 4 more" in (await check(Broken, Helper, options=["--limit", 1])).out
-        assert "no class has the type Helper" in (await check(Purse)).out
+        told = await check(Purse)
+        assert "no class has the type Helper" in told.out
+        assert "`orbit-lite actors delete`" in told.out
         assert (await check(Purse, options=["--type", "Purse"])).status == 0
         assert await node.actor(Purse, "ann").look() == [3, "ann", 2, 2]
 
