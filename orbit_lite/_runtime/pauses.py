@@ -22,7 +22,7 @@ from typing import Final
 
 from orbit_lite._system.processes import CAN_EXEC, own_command
 
-__all__ = ["age_objects", "compile_early", "limit_pauses"]
+__all__ = ["compile_early", "limit_pauses"]
 
 _STEP: Final = "PYPY_GC_INCREMENT_STEP"
 _SETTINGS: Final = {_STEP: "1MB", "PYPY_GC_NURSERY": "16MB"}
@@ -36,16 +36,6 @@ def limit_pauses() -> None:
         gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])
     elif sys.implementation.name == "pypy" and CAN_EXEC and _STEP not in os.environ:
         os.execve(sys.executable, own_command(), _SETTINGS | os.environ)  # noqa: S606
-
-
-def age_objects() -> None:
-    """Move what the start has made to CPython's oldest generation. Call this once the node is ready.
-
-    Otherwise the first burst pays for a collection of all modules, while the node's lease is still at its shortest.
-    """
-    if sys.implementation.name == "cpython":
-        gc.freeze()
-        gc.unfreeze()
 
 
 def compile_early() -> None:

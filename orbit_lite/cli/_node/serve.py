@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from orbit_lite._runtime.pauses import age_objects, compile_early, limit_pauses
+from orbit_lite._runtime.pauses import compile_early, limit_pauses
 from orbit_lite._system.processes import allow_more_files, allow_restarts
 from orbit_lite._system.shell import shell_word
 from orbit_lite.background import Tasks
@@ -106,7 +106,6 @@ def serve_node(
     def ready() -> None:
         _tell_ready(node, as_json=as_json)
         compile_early()
-        age_objects()
         if reloader is not None:
             loop = asyncio.get_running_loop()
             reloader.on_change(partial(loop.call_soon_threadsafe, lambda: tasks.spawn(make_way(), "reload")))
