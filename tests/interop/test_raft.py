@@ -237,7 +237,8 @@ async def test_a_grpcio_server_gets_the_requests_of_orbit_consensus() -> None:
         assert vote == VoteResponse(2, True, OTHER)
         appended = await peer.transport.send_append_entries(OTHER, AppendEntriesRequest(2, ME, 4, 1, ENTRIES, 4))
         assert appended == AppendEntriesResponse(2, True, OTHER, 7)
-        (_, asked, _), (_, voted, said), (_, sent, _) = peer.received
+        (_, asked, _), (_, voted, said), (_, asked_again, _), (_, sent, _) = peer.received
+        assert asked_again == asked  # entries have their own connection, on which the peer identifies itself, too
         assert (asked, voted, sent) == (b"", VOTE_REQUEST, APPEND_REQUEST)
         assert dict(INTRODUCTION).items() <= said.items()
 

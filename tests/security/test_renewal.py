@@ -61,7 +61,7 @@ async def test_a_client_renews_its_file_even_if_none_of_its_loops_lasts(tmp_path
     path = tmp_path / "web.pem"
     monkeypatch.setattr("orbit_lite._client.renewal._INTERVAL", 0.0)
     due = lambda file, _: 0.0 if file.identity.node_id is None else file.expires  # noqa: E731
-    monkeypatch.setattr("orbit_lite.security.upkeep.renewal_time", due)
+    monkeypatch.setattr("orbit_lite._client.renewal.renewal_time", due)
     async with OrbitNode(port=0, new_cluster=True, secure=True, data_dir=tmp_path / "node") as node:
         token = JoinToken.parse((await node.invite("client")).partition("@")[0])
         (await join(token, [node.url], "web")).write(path)
