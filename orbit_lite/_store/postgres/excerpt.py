@@ -17,6 +17,7 @@ from collections.abc import Collection, Container, Generator, Iterator, Mapping,
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, TypeAlias, cast
+from weakref import proxy
 
 from orbit_lite._store.entry import Entry
 from orbit_lite._store.index_entries import IndexEntries, reservations_of
@@ -45,7 +46,7 @@ from orbit_lite._store.postgres.schema import (
     Writes,
 )
 from orbit_lite._store.postgres.seen import MOST_ROWS, Seen, SeenRecords
-from orbit_lite._store.rows import pack_spaces, unpack_spaces
+from orbit_lite._store.rows import Rows, pack_spaces, unpack_spaces
 from orbit_lite._store.rules import SPAN_MS, Answer, Head, Recent, Record, RecordsState, Result, StoredCall
 from orbit_lite.model import Change, Life
 from orbit_lite.model._actor_text import PLAIN, key_of
@@ -234,10 +235,13 @@ class Excerpt:
         self.lives: dict[str, Life | None] = {}
 
     def state(self) -> RecordsState:
-        """Return the records, to answer a query."""
+        """Return the records, to answer a query. They work while the caller keeps them and this excerpt."""
         self.missing = set()
         head = Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST)
-        state = RecordsState(cast(Tables, self), head)  # reading.py reads the rows
+        # Each statement makes a state. With strong references back, their garbage would make the collector pause long.
+        state = RecordsState(cast(Tables, proxy(self)), head)  # reading.py reads the rows
+        state.rows = Rows(proxy(state))
+        state.indexes = IndexEntries(proxy(state))
         state.head.horizon = state.oldest_span * SPAN_MS * 1000
         return state
 
@@ -288,7 +292,7 @@ class Excerpt:
         Both are valid only if nothing is `missing`. last_number: scheduled calls get the numbers after it.
         """
         state, self._is_deciding = self.state(), True
-        state.head.last_number, state.indexes = last_number, _Indexes(state, self)
+        state.head.last_number, state.indexes = last_number, _Indexes(proxy(state), proxy(self))
         self._changes = sum([len(commit.changes) for commit in entry.commits])
         if (author := self._row(JOURNALS, key_of(entry.journal))) is not None:
             state.head.authors[entry.journal] = author[1], self.now_ms // SPAN_MS, author[3]

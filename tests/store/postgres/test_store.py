@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import re
+import sys
 from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -12,6 +14,7 @@ import pytest
 
 from orbit_lite._store.ports import Counts
 from orbit_lite._store.postgres.upkeep import Upkeep
+from orbit_lite._store.rules import RecordsState
 from orbit_lite.errors import CommitRefused, ConfigurationError, Executed, StateUnavailable, StateUnknown
 from orbit_lite.model import AddressableReference, Change, ChangeSet, LaterCall, TransactionEnd
 from orbit_lite.records import ACTORS, Journal
@@ -359,3 +362,19 @@ async def test_plans_for_almost_empty_tables_read_few_pages_of_full_ones(
     await database.writer.run(f"INSERT INTO $schema.calls SELECT n, 1, n::TEXT::BYTEA, n::TEXT::BYTEA, n + 9 {many}")
     before = await pages()
     assert await work() - before < 150  # one index of either table has more
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="it counts no references")
+async def test_statements_leave_no_garbage_for_the_collector(connect):
+    def count_states():
+        return sum(type(each) is RecordsState for each in gc.get_objects())
+
+    journal, _ = await connect()
+    gc.disable()
+    try:
+        before = count_states()
+        for _ in range(10):
+            await journal.commit(await change(journal))
+        assert count_states() - before <= 2  # upkeep may be under way
+    finally:
+        gc.enable()

@@ -154,6 +154,8 @@ class StepAttempt(ABC):
         finally:
             self.waits.close()
             self._call.end()
+            if current_step.get() is self._jobs:
+                current_step.set(None)  # the time limit refers to this task, so its context would close a cycle
 
     def _enter(self) -> None:
         """Set the context variables of the step's function."""
