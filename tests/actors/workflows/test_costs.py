@@ -12,7 +12,9 @@ from unittest.mock import patch
 import pytest
 
 from orbit_lite import TimeoutError as OrbitTimeout
+from orbit_lite import actor, workflow
 from orbit_lite._actors.calls import serving
+from orbit_lite._actors.threads.job import StepJobs
 from orbit_lite._actors.workflows.replay.replay import running_replay
 from orbit_lite._store.journal import Journal
 from orbit_lite._store.sqlite.tables import SqliteTables
@@ -171,5 +173,39 @@ async def test_a_waiting_run_is_freed_without_the_garbage_collector(node):
         await node.start(flow)
         await asyncio.sleep(60)
         assert [reference() for reference in held] == [None] * 3
+    finally:
+        gc.enable()
+
+
+@actor("Shelf")
+class Shelf:
+    async def take(self) -> None: ...
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="it counts no references")
+@virtual_time
+async def test_a_step_that_calls_an_actor_is_freed_without_the_garbage_collector(orbit_node):
+    """The garbage of a large backlog would make one collection take a good part of a lease."""
+
+    @actor("Picker")
+    class Picker:
+        @workflow
+        async def pick(self) -> None:
+            await self.context.step("take", self.context.actor(Shelf, 1).take)
+
+    def count_steps():
+        return sum(type(each) is StepJobs for each in gc.get_objects())
+
+    orbit_node.register(Shelf)
+    orbit_node.register(Picker)
+    gc.collect()
+    gc.disable()
+    try:
+        for key in range(20):
+            await orbit_node.launch(orbit_node.actor(Picker, key).pick)
+        await asyncio.sleep(600)
+        before = count_steps()
+        gc.collect()
+        assert before - count_steps() <= 1  # the timer for the first placement of Shelf holds its caller
     finally:
         gc.enable()
