@@ -8,10 +8,10 @@ actor system that has the execution. `control.lost_runs` fires the marks whose e
 from __future__ import annotations
 
 import asyncio
+from binascii import crc32
 from collections import Counter
 from collections.abc import Callable
 from typing import Final
-from zlib import crc32
 
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.records import RUNNING_RUN_DUES
