@@ -116,3 +116,8 @@ asyncio.run(main())
 )
 def test_the_messages_that_a_client_declares_itself_agree_with_the_schema(copy, message):
     assert repr(codec.decode(copy, bytes(message))).lstrip("_") == repr(message)
+
+
+def test_the_package_of_djangos_migrations_can_be_imported_without_django():
+    program = "import sys, orbit_lite.django.migrations; print('django' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True).strip() == "False"

@@ -1,9 +1,10 @@
 """The migrations of the outbox. A project without an `OutboxBackend` finds none here."""
 
-from django.conf import settings
+import sys
 
-from orbit_lite.django.apps import uses_outbox
+# Tools that walk through all packages import this module without Django, or without its settings.
+if "django.conf" in sys.modules and sys.modules["django.conf"].settings.configured:
+    from orbit_lite.django.apps import uses_outbox
 
-# Tools that walk through all packages import this module without settings.
-if settings.configured and not uses_outbox():
-    __path__ = []
+    if not uses_outbox():
+        __path__ = []
