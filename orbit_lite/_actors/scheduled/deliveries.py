@@ -396,6 +396,10 @@ class Deliveries:
         calls = await self._store.read(lambda state: state.calls_at(due, limit))
         return {call.number: call_from_proto(call) for _, call in calls}
 
+    async def fire(self, number: int, due: int) -> None:
+        """Let a call fall due now. Raises OrbitError. Only programs of earlier releases use this."""
+        await self._journal.update(lite.RecordedCallUpdate(number=number, due_ms=due, at_ms=self._now()))
+
     async def cancel(self, number: int) -> None:
         """Remove a call. Raises OrbitError."""
         await self._journal.update(lite.RecordedCallUpdate(number=number, is_cancelled=True))

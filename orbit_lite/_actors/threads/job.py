@@ -49,11 +49,11 @@ class StepJobs:
     run: str
     queue: str = ""
     tickets: tuple[str, ...] = ()
-    is_last: bool = True
-    full_name: str = ""
     may_begin: Callable[[], bool] | None = None
     jobs: list[Job] = field(default_factory=list)
     _seconds_left: float | None = None
+    is_last: bool = True
+    full_name: str = ""
 
     @property
     def is_waiting(self) -> bool:

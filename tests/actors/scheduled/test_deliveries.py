@@ -94,6 +94,14 @@ async def test_a_call_is_made_once_when_it_is_due(world: World) -> None:
     assert world.left() == []
 
 
+async def test_a_program_can_let_a_call_fall_due_early(world):
+    due = world.now + DAY
+    await world.commit(later("remind", due))
+    [number] = await world.deliveries.find(due, 10)
+    await world.deliveries.fire(number, due)
+    assert await world.at(world.now) == ["remind"]
+
+
 async def test_a_call_that_fails_is_made_again_and_parked_at_last(world: World) -> None:
     def fail() -> None:
         raise InvocationFailed.because("no")
