@@ -42,7 +42,7 @@ from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.rpc.tracing import CallTracing
 from orbit_lite.security.bookmarks import local_node
 from orbit_lite.services._queries import ask_node
-from orbit_lite.services._subscriptions import subscribe_at
+from orbit_lite.services._subscribing import subscribe_at
 from orbit_lite.services.actors._probes import Probes
 from orbit_lite.services.actors.peer import STREAM
 from orbit_lite.telemetry.tracing import Tracing

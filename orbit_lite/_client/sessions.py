@@ -50,7 +50,7 @@ class Session:
 
     @property
     def coordinators(self) -> Coordinators:
-        """The nodes that coordinate its transactions. Their code loads with the first one."""
+        """The nodes that coordinate its transactions."""
         if self._coordinators is None:
             self._coordinators = Coordinators(self.nodes.pool)
         return self._coordinators

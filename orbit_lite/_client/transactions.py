@@ -33,7 +33,7 @@ from orbit_lite.errors import (
 )
 from orbit_lite.model import AddressableReference, Json, Outcome
 from orbit_lite.rpc import ConnectionPool, Method, PooledChannel
-from orbit_lite.services.transactions.participation import ask_to_nest
+from orbit_lite.services.transactions._nesting import ask_to_nest
 from orbit_proto.orbit import lite
 
 __all__ = ["ClientRun", "CoordinatingNode", "Coordinators"]

@@ -22,11 +22,12 @@ import copy
 import functools
 from collections.abc import Callable, Collection, Mapping, Sequence
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast, get_type_hints
+from typing import Any, Self, TypeVar, cast, get_type_hints
 
 import betterproto
 
 from orbit_lite.codec._given import list_to_keep
+from orbit_lite.codec._json.dicts import DictReader, DictWriter
 from orbit_lite.codec.binary import decode, decode_into, encode
 from orbit_lite.codec.compile import codec_of, constructor_of
 from orbit_lite.codec.faults import explain
@@ -43,9 +44,6 @@ from orbit_lite.codec.plan import (
 )
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.codec.values import NanoDatetime, NanoTimedelta, extra_nanoseconds
-
-if TYPE_CHECKING:
-    from orbit_lite.codec._json.dicts import DictReader
 
 __all__ = ["Message"]
 
@@ -303,7 +301,7 @@ class Message(betterproto.Message):
     def _from_dict_init(cls, mapping: Mapping[str, Any]) -> Mapping[str, Any]:
         if not hasattr(cls, "_full_name"):
             return super()._from_dict_init(mapping)
-        return _dict_reader(cls, python=False).read(cls, mapping)
+        return DictReader(cls, python=False).read(cls, mapping)
 
     def to_pydict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> dict[str, Any]:
         """Return the fields with their Python values, and sub-messages as dicts."""
@@ -311,7 +309,7 @@ class Message(betterproto.Message):
 
     def from_pydict(self: M, value: Mapping[str, Any]) -> M:
         """Merge what `to_pydict` returns into this message. Raises ValueError."""
-        _dict_reader(type(self), python=True).merge(self, value)
+        DictReader(type(self), python=True).merge(self, value)
         return self
 
     def dump(self, stream: Any, delimit: bool = False) -> None:
@@ -330,18 +328,10 @@ class Message(betterproto.Message):
 
 
 def _to_dict(message: Message, casing: Any, *, defaults: bool, python: bool) -> dict[str, Any]:
-    from orbit_lite.codec._json.dicts import DictWriter  # noqa: PLC0415  # few programs need it
-
     try:
         return DictWriter(type(message), casing, defaults=defaults, python=python).write(message)
     except (TypeError, AttributeError) as error:
         raise explain(message, error) from error
-
-
-def _dict_reader(cls: type, *, python: bool) -> DictReader:
-    from orbit_lite.codec._json.dicts import DictReader  # noqa: PLC0415  # see above
-
-    return DictReader(cls, python=python)
 
 
 def _with_state(message: M, state: Mapping[str, Any]) -> M:

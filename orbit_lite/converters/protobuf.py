@@ -7,6 +7,8 @@ from typing import Any
 import betterproto
 
 from orbit_lite import codec
+from orbit_lite.codec._json.messages import Reader
+from orbit_lite.codec.json import to_json
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json
 
@@ -22,8 +24,6 @@ class ProtobufCodec:
 
     def to_json(self, message: Any) -> Json:
         """Return the message as JSON. Raises SerializationError."""
-        from orbit_lite.codec.json import to_json  # noqa: PLC0415  # few programs need it
-
         if not isinstance(message, betterproto.Message):
             raise SerializationError(f"{type(message).__name__} is not a protobuf message")
         value: Json = to_json(message)
@@ -31,8 +31,6 @@ class ProtobufCodec:
 
     def from_json(self, cls: Any, value: Json) -> Any:
         """Return the message of this class that the JSON stands for. Raises SerializationError."""
-        from orbit_lite.codec._json.messages import Reader  # noqa: PLC0415  # see above
-
         return Reader(complete=False).read(cls, value)  # earlier classes saved no required field that was zero
 
     def encode(self, message: Any) -> bytes:

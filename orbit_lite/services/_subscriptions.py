@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from contextvars import Context
 from dataclasses import dataclass
@@ -14,8 +14,7 @@ from orbit_lite import codec
 from orbit_lite._actors.subscriptions.events import check_cursor
 from orbit_lite._actors.subscriptions.subscribers import Subscribers
 from orbit_lite._actors.subscriptions.subscription import follow
-from orbit_lite.codec.plan import raw_state
-from orbit_lite.converters.actors import read_call, with_forwards, write_call
+from orbit_lite.converters.actors import read_call
 from orbit_lite.errors import (
     AuthenticationError,
     ClusterError,
@@ -27,19 +26,16 @@ from orbit_lite.errors import (
 from orbit_lite.model import InvocationRequest
 from orbit_lite.model._updates import Kind, Topic, Update
 from orbit_lite.model.messages import EVENTS_METHOD
-from orbit_lite.rpc import Cardinality, ConnectionPool, ServerCall, Unimplemented, deadline_scope, status_of
+from orbit_lite.rpc import ServerCall, status_of
 from orbit_lite.rpc.context import call_scope
-from orbit_lite.services.callers import AllowCall, caller_metadata, check_invocation
+from orbit_lite.services._subscribing import WATCH
+from orbit_lite.services.callers import AllowCall, check_invocation
 from orbit_proto.orbit import lite
 
-_WATCH: Final = "/orbit.lite.Subscriptions/Watch"
-_EVENTS: Final = "/orbit.lite.Subscriptions/Events"
 #: Seconds between two checks whether the subscribers may still call.
 _CHECK: Final = 1.0
-_CONTENTS: Final = [(kind.value, kind) for kind in (Kind.EVENT, Kind.DRAFT, Kind.VALUE)]
 
 _read_request = codec.decoder_of(lite.SubscribeRequest)
-_read_update = codec.decoder_of(lite.SubscriptionUpdate)
 
 
 @dataclass(eq=False, repr=False)
@@ -65,7 +61,7 @@ class SubscriptionsService(lite.SubscriptionsBase):
         data = cast(bytes, await call.recv_message())  # it raises if the one request is missing
         if self._is_draining:
             raise _draining()
-        topic, forwards = _read_topic(data, is_watch=call.method.path == _WATCH)
+        topic, forwards = _read_topic(data, is_watch=call.method.path == WATCH)
         request = self._calls[call] = InvocationRequest(topic.actor, topic.method or EVENTS_METHOD)
         call.may_be_left = True
         try:
@@ -158,37 +154,3 @@ def _read_topic(data: bytes, *, is_watch: bool) -> tuple[Topic, int]:
 def _write_update(update: Update) -> bytes:
     content: dict[str, Any] = {} if update.kind is Kind.BEGIN else {update.kind.value: update.text}
     return codec.encode(lite.SubscriptionUpdate(update.cursor, **content))
-
-
-async def subscribe_at(pool: ConnectionPool, url: str, topic: Topic, forwards: int = 0) -> AsyncGenerator[Update, None]:
-    """Yield what a node sends, without a time limit. Read at once, and close the generator in the same task."""
-    request = write_call(topic.actor, topic.method, topic.arguments)
-    request += codec.encode(lite.SubscribeRequest(after=topic.after, with_drafts=topic.with_drafts))
-    with deadline_scope(None, inherit=False):
-        calling = (
-            pool._for_streams()
-            .channel(url, retry=False)
-            .request(
-                _WATCH if topic.method else _EVENTS,
-                Cardinality.UNARY_STREAM,
-                bytes,
-                bytes,
-                metadata=caller_metadata() if forwards else None,
-            )
-        )
-        try:
-            async with calling as replies:
-                await replies.send_message(with_forwards(request, forwards), end=True)
-                async for wire in replies:
-                    fields = raw_state(_read_update(wire))
-                    for name, kind in _CONTENTS:
-                        if name in fields:
-                            yield Update(kind, fields.get("cursor", ""), fields[name], wire)
-                            break
-                    else:
-                        yield Update(Kind.BEGIN, fields.get("cursor", ""))
-        except OrbitError as error:
-            if error.orb_code != Unimplemented.orb_code:
-                raise
-            problem = "the node runs a release without subscriptions: upgrade it"
-            raise ClusterError(problem, retryable=True, peer=error.peer) from error

@@ -25,8 +25,8 @@ NO_CLIENT = f"{NEVER} .raft .rpc.server.serving"
 @pytest.mark.parametrize(
     ("name", "most", "forbidden"),
     [
-        ("Channel", 115, f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors .rpc.client.pool"),
-        ("OrbitClient", 330, f"{NO_CLIENT} ._actors.workflows.primitives"),
+        ("Channel", 120, f"{NO_CLIENT} .rpc.server orbit_proto.orbit .model ._actors .rpc.client.pool"),
+        ("OrbitClient", 315, f"{NO_CLIENT} ._actors.workflows.primitives ._actors.calls.cell"),
         ("GrpcRaftTransport", 205, f"{NEVER} ._actors ._store .directory"),
     ],
     ids=["Channel", "OrbitClient", "GrpcRaftTransport"],

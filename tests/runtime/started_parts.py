@@ -13,6 +13,8 @@ from typing import Annotated
 import orbit_lite as orbit
 
 imported = []
+#: An empty root has no /etc/hosts.
+HOST = "localhost" if "watch" in sys.argv else "127.0.0.1"
 
 
 class Watch:
@@ -46,17 +48,18 @@ async def server(stack):
         async def check(self, request):
             if request.service == "refused":
                 raise GRPCError(Status.NOT_FOUND, "no", [request])
-            return HealthCheckResponse(status=int(request.service))
+            return HealthCheckResponse.from_dict({"status": int(request.to_dict()["service"])})
 
     served = await stack.enter_async_context(orbit.Server([Health(), *reflection_services([Health()])]))
     pool = await stack.enter_async_context(orbit.ConnectionPool(orbit.TransportConfig(retry_backoff_initial=0.001)))
     await served.start("127.0.0.1", 0)
     lose_files()
-    channel = pool.channel(f"127.0.0.1:{served.port}")
+    channel = pool.channel(f"{HOST}:{served.port}")
     health = HealthStub(channel)
     assert (await health.check(HealthCheckRequest("1"))).status == 1
     assert (await error_of(health.check(HealthCheckRequest("refused")))).details[0].service == "refused"
     assert "ValueError" in str(await error_of(health.check(HealthCheckRequest("no number"))))
+    await error_of(pool.get_connection("no\nhost"))  # its text has an escape
     requests = [ServerReflectionRequest(file_containing_symbol="grpc.health.v1.Health")]
     (reply,) = [reply async for reply in ServerReflectionStub(channel).server_reflection_info(requests)]
     assert reply.file_descriptor_response.file_descriptor_proto
@@ -79,11 +82,21 @@ class Echo:
 async def raft(stack):
     from orbit_lite.storage import SqliteLogStore
 
+    await use_raft(stack, lambda name: stack.enter_context(SqliteLogStore.open(name)))
+
+
+async def raft_in_memory(stack):
+    from orbit_lite.storage import MemoryLogStore
+
+    await use_raft(stack, lambda _: MemoryLogStore())
+
+
+async def use_raft(stack, open_store):
     ids, nodes, transports, addresses = [orbit.NodeId(name) for name in "abc"], [], [], {}
     for me in ids:
         transports.append(orbit.GrpcRaftTransport(me, {}))
         stack.push_async_callback(transports[-1].close)
-        store = stack.enter_context(SqliteLogStore.open(me.key))
+        store = open_store(me.key)
         nodes.append(orbit.RaftConsensus(me, ids, orbit.RaftConfig(), store=store, machines={"echo": Echo()}))
         await nodes[-1].start(transports[-1])
         stack.push_async_callback(nodes[-1].stop)
@@ -103,6 +116,8 @@ async def raft(stack):
 
 
 def bell_class(*, has_workflow):
+    from orbit_proto.grpc.health.v1 import HealthCheckRequest
+
     @dataclass
     class Rings:
         count: Annotated[int, orbit.Indexed] = 0
@@ -120,6 +135,9 @@ def bell_class(*, has_workflow):
             self.context.publish("rung")
             return self.state.count
 
+        async def check(self, request: HealthCheckRequest | None) -> HealthCheckRequest:
+            return request or HealthCheckRequest("bell")
+
         if has_workflow:
 
             @orbit.workflow(queue=orbit.Queue("tower", concurrency=1))
@@ -136,6 +154,7 @@ async def use_bell(caller, cls):
         await anext(aiter(events))
     assert await caller.transact(bell.ring) == 2
     assert len(await caller.find(cls, count=2)) == 1
+    assert (await bell.check(await bell.check(None))).service == "bell"
     await error_of(bell.ring(0))
     await error_of(caller.actor("Bell", "front").invoke("rign"))
     await error_of(caller.actor("Gong", "front").invoke("ring"))

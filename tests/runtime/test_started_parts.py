@@ -21,7 +21,7 @@ def run(folder, *arguments, options=()):
     return done.stderr
 
 
-@pytest.mark.parametrize("part", ["server", "raft", "node", "workflows"])
+@pytest.mark.parametrize("part", ["server", "raft", "raft_in_memory", "node", "workflows"])
 def test_a_started_part_imports_nothing(part, tmp_path):
     run(tmp_path, part, "watch")
 

@@ -16,6 +16,7 @@ import betterproto.lib.google.protobuf as pb
 from betterproto.utils import hybridmethod
 
 from orbit_lite.codec import generated
+from orbit_lite.codec._json.dicts import read_plain, write_plain
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.plan import CLASSES, converted, raw_state
 
@@ -80,15 +81,11 @@ class PlainJson(WellKnown):
 
     def to_dict(self, casing: Any = betterproto.Casing.CAMEL, include_default_values: bool = False) -> Any:
         """Return the plain dict, list or value. Numbers are floats. Raises ValueError for NaN and infinity."""
-        from orbit_lite.codec._json.dicts import write_plain  # noqa: PLC0415  # few programs need it
-
         return write_plain(self)
 
     @hybridmethod
     def from_dict(cls: type[Self], value: Any) -> Self:  # type: ignore[misc]  # noqa: N805
         """Return the message for a plain dict, list or value. Raises ValueError for anything that JSON cannot hold."""
-        from orbit_lite.codec._json.dicts import read_plain  # noqa: PLC0415  # see above
-
         return read_plain(cls, value)
 
     @from_dict.instancemethod  # type: ignore[no-redef]

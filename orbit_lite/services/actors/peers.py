@@ -19,7 +19,7 @@ from orbit_lite.model.messages import is_internal
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import ConnectionPool, Metadata, current_metadata
 from orbit_lite.rpc.wire.overload import CRITICAL_METADATA
-from orbit_lite.services._subscriptions import subscribe_at
+from orbit_lite.services._subscribing import subscribe_at
 from orbit_lite.services.actors.peer import ActorPeer
 from orbit_lite.services.callers import caller_metadata
 

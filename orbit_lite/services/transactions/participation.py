@@ -11,7 +11,6 @@ from orbit_lite._actors.transactions.deadlocks import DeadlockDetector
 from orbit_lite._actors.transactions.driver import Transactions
 from orbit_lite.converters.participation import (
     HeldConverter,
-    OutcomeConverter,
     TrailConverter,
     TransactedCallConverter,
     TransactedResultConverter,
@@ -24,7 +23,6 @@ from orbit_lite.errors import (
     ConfigurationError,
     InternalError,
     OrbitError,
-    Status,
     TransactionAborted,
     quote,
 )
@@ -46,6 +44,7 @@ from orbit_lite.rpc.wire.details import StatusDetail
 from orbit_lite.services.actors.peers import PeerStreams
 from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import addressed_to, caller_metadata, check_node
+from orbit_lite.services.transactions._nesting import ask_to_nest
 from orbit_lite.services.transactions._tracebacks import add_traceback, take_traceback
 from orbit_proto.orbit import lite
 
@@ -240,14 +239,3 @@ class TransactionPeers:
         protos = [change_to_proto(change, actor_to_text(change.actor)) for change in changes]
         request = build(lite.FinishRequest, transaction=TransactionContextConverter.to_proto(attempt), changes=protos)
         await (await self._peer(home)).finish(request, timeout=_PATIENCE)
-
-
-async def ask_to_nest(stub: lite.TransactionsStub, request: lite.NestRequest) -> Outcome:
-    """Send a coordinator the beginning or the end of a nested transaction. Raises OrbitError."""
-    try:
-        return OutcomeConverter.from_proto(await stub.nest(request))
-    except OrbitError as error:
-        if error.code is not Status.UNIMPLEMENTED:
-            raise
-        problem = "a nested transaction with an id needs a newer release on all members"
-        raise TransactionAborted(problem, retryable=False) from error

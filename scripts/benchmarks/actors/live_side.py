@@ -22,7 +22,7 @@ from orbit_lite import ActorContext, AddressableReference, ConnectionPool, Orbit
 from orbit_lite._runtime.pauses import limit_pauses
 from orbit_lite._values.arguments import parse_result
 from orbit_lite.model._updates import Topic
-from orbit_lite.services._subscriptions import subscribe_at
+from orbit_lite.services._subscribing import subscribe_at
 
 PLAIN_IN_FLIGHT = 64
 

@@ -24,7 +24,3 @@ Each of the rest can be read alone:
     identity/     the digests that tell steps apart
     tasks/        the event loop on which the code runs, and its tasks
 """
-
-from orbit_lite import _lazy
-
-_lazy.offer(__name__)  # most clients need none of the modules

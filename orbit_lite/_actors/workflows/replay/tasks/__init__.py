@@ -10,7 +10,3 @@
 
 This package knows nothing of requests or of the rows of steps.
 """
-
-from orbit_lite import _lazy
-
-_lazy.offer(__name__)  # `reference` loads `loop` on first use
