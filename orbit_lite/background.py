@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import _thread
 import asyncio
-import concurrent.futures.thread  # noqa: F401  # asyncio would import it for its first executor, perhaps after a chroot
 import logging
 import sys
 import threading
