@@ -133,7 +133,7 @@ def newest_short(session: nox.Session) -> None:
 def run_with_django6(session: nox.Session, *arguments: str) -> None:
     """Replace the locked Django, which must also run on Python 3.11, and run the tests marked `django6`."""
     session.install("django>=6,<7", env={"UV_CONSTRAINT": ""})
-    session.run("pytest", "--files-with=django6", "-m", "django6", *arguments)
+    session.run("pytest", "-n", "auto", "--dist", "worksteal", "--files-with=django6", "-m", "django6", *arguments)
 
 
 @nox.session(python=PYTHONS[-1])

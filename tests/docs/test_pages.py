@@ -87,12 +87,11 @@ _EVENT = re.compile(
 
 
 def with_markers(pages: list[Path]) -> Iterator[Any]:
-    """Put README into the gate, and each page whose programs are those of a release."""
-    released = {page.read_text(encoding="utf-8") for page in RELEASED}
+    """Put README into the gate. The other pages would exceed its time."""
     for page in pages:
         if page.name in MARKS:
             yield pytest.param(page, marks=MARKS[page.name])
-        elif page == ROOT / "README.md" or programs_of(page) in released:
+        elif page == ROOT / "README.md":
             yield pytest.param(page, marks=pytest.mark.gate)
         else:
             yield page
