@@ -75,10 +75,10 @@ TABLES = {
         ),
         Figure(f"CPU of an {echo_table.CASE}, µs", echo_table.SCENARIO, echo_table.CASE, "cpu_us", (REFERENCE,)),
         Figure("server memory per idle connection, KB", "memory", memory.CONNECTIONS, "kb", _GRPC),
-        *(
-            Figure(f"CPU from start to first reply, `{case}`, ms", first_reply.SCENARIO, case, "cpu_ms", ("grpclib",))
-            for case in first_reply.CASES
-        ),
+    ),
+    first_reply.SCENARIO: tuple(
+        Figure(f"CPU from start to first reply, `{case}`, ms", first_reply.SCENARIO, case, "cpu_ms", ("grpclib",))
+        for case in first_reply.CASES
     ),
     COSTS: (Figure("", costs.SCENARIO, costs.case(costs.APIS[0], costs.SIZED[0], costs.SMALL), "cpu_us"),),
     "grpcio": tuple(
