@@ -59,8 +59,9 @@ async def test_an_abandoned_lookup_serves_only_the_next_caller_unless_it_is_old_
 async def test_addresses_that_refuse_or_are_silent_are_passed_over():
     with (
         socket.socket() as refusing,
-        socket.create_server(("127.0.0.1", 0), backlog=0) as silent,
-        socket.create_connection(silent.getsockname()),  # fills the backlog
+        socket.create_server(("127.0.0.1", 0), backlog=1) as silent,  # PyPy allows no less
+        socket.create_connection(silent.getsockname()),
+        socket.create_connection(silent.getsockname()),  # Linux queues one more than the backlog
         socket.create_server(("127.0.0.1", 0)) as listening,
     ):
         refusing.bind(("127.0.0.1", 0))
