@@ -31,6 +31,16 @@ if _IMITATES:
     _FINISHED.set_result(None)
 
 
+class _SettleFuture:
+    """The callback of a wakeup whose task waits for a real future."""
+
+    def __init__(self, future: asyncio.Future[None]) -> None:
+        self._future = future
+
+    def __call__(self, _: object) -> None:
+        settle([self._future], None)
+
+
 class Wakeup(FutureLike):
     """One wait of one task; await it once. Tasks treat it like a future (PEP 3156); cancelling the task ends it."""
 
@@ -62,7 +72,9 @@ class Wakeup(FutureLike):
         """Continue the task in the loop's next turn; do nothing if it already continues."""
         if not self.is_done:
             self.is_done = True
-            if self._callback is not None:
+            if not _IMITATES and isinstance(self._callback, _SettleFuture):
+                self._callback(self)  # the future itself waits for the next turn
+            elif self._callback is not None:
                 self.loop.call_soon(self._callback, self, context=self._context)
 
     # ---------------------------------------------------------------- what a task needs of a future
@@ -77,7 +89,7 @@ class Wakeup(FutureLike):
     def _await_future(self) -> Generator[Any, None, None]:
         if not self.is_done:
             future = self.loop.create_future()
-            self.add_done_callback(lambda _: settle([future], None), context=Context())
+            self.add_done_callback(_SettleFuture(future), context=Context())
             try:
                 yield from future.__await__()
             finally:
