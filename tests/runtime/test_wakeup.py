@@ -184,7 +184,6 @@ def test_the_others_are_woken_although_one_ends_the_loop() -> None:
     loop.close()
 
 
-@pytest.mark.plain
 async def test_fire_soon_takes_one_turn_also_without_fast_paths():
     sleeper = await asleep()
     sleeper.wakeup.fire_soon()
