@@ -33,7 +33,8 @@ _TWIN = "twin"
 
 
 def outbox(run: Run) -> Iterator[Step]:
-    if not (sys.platform == "linux" and find_postgres() and find_spec("django_tasks_db") and find_spec("psycopg")):
+    is_linux = sys.platform == "linux"
+    if not (is_linux and find_postgres() and find_spec("django_tasks_db") and find_spec("psycopg")):
         run.results.note(SCENARIO, OURS, f"not installed: PostgreSQL, psycopg or {PEER}")
         return
     ending = ExitStack()
