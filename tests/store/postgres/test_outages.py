@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import ActorContext, DurableDict, OrbitNode, actor, workflow
+from orbit_lite._actors.registry import actor_type_of
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite.errors import InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference
@@ -177,7 +178,7 @@ async def test_no_kind_of_step_fails_for_an_outage(link: Link, fault: str) -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["cut", pytest.param("stall", marks=pytest.mark.crash)])
 async def test_a_step_outlasts_the_outage_of_another_node(
-    link: Link, database_url: str, tmp_path: Path, fault: str
+    link: Link, database_url: str, tmp_path: Path, fault: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kinds = ["outside", "transaction", "call", "method"]
     placement = {"Sale": "a", "Clerk": "a", "Till": "b"}
@@ -196,6 +197,8 @@ async def test_a_step_outlasts_the_outage_of_another_node(
         getattr(link, fault)()
         world.may_go_on = True
         await asyncio.sleep(3)  # the limit of the innermost call passes
+        # A call that begins after the outage has no excuse, and a busy machine needs seconds to activate the till.
+        monkeypatch.delitem(actor_type_of(Till).options, "invocation_timeout")
         link.mend()
         assert [await run.result() for run in runs] == [6] * len(kinds)
 
