@@ -76,7 +76,7 @@ TABLES = {
         Figure(f"CPU of an {echo_table.CASE}, µs", echo_table.SCENARIO, echo_table.CASE, "cpu_us", (REFERENCE,)),
         Figure("server memory per idle connection, KB", "memory", memory.CONNECTIONS, "kb", _GRPC),
     ),
-    first_reply.SCENARIO: tuple(
+    "start": tuple(
         Figure(f"CPU from start to first reply, `{case}`, ms", first_reply.SCENARIO, case, "cpu_ms", ("grpclib",))
         for case in first_reply.CASES
     ),
