@@ -1,16 +1,30 @@
-"""What a restricted host may lack: the module `ssl`, and threads."""
+"""What a restricted host may lack: the module `ssl`, threads, and its own files after the start."""
 
 from __future__ import annotations
 
 import socket
 import threading
+from contextlib import suppress
+from importlib import import_module
 from typing import Any, NoReturn, cast
 
 from orbit_lite._text import ip_of
 from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError
 
-__all__ = ["HAS_SSL", "need_ssl", "need_threads", "resolve_if_threadless", "ssl"]
+__all__ = ["HAS_SSL", "need_ssl", "need_threads", "preload_standard_library", "resolve_if_threadless", "ssl"]
+
+_LATE_MODULES = (
+    "_ast_unparse",  # for `ast.unparse`, since Python 3.14
+    "_colorize",  # for every traceback, since Python 3.15
+    "concurrent.futures.thread",  # for asyncio's executor
+    "encodings.ascii",
+    "encodings.idna",  # for host names, in sockets and in TLS
+    "encodings.latin_1",
+    "encodings.unicode_escape",
+    "encodings.utf_16",
+    "encodings.utf_32",
+)
 
 
 class _NoSsl:
@@ -59,3 +73,10 @@ def resolve_if_threadless(host: str | None) -> list[str]:
         found = socket.getaddrinfo(host or None, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
         return list(dict.fromkeys(str(address[0]) for *_, address in found))
     return []
+
+
+def preload_standard_library() -> None:
+    """Import the modules that Python itself would import at their first use, which may come after a chroot."""
+    for name in _LATE_MODULES:
+        with suppress(ImportError):  # another version of Python, or a restricted host
+            import_module(name)
