@@ -252,7 +252,7 @@ def test_a_timeout_fails_a_task_and_the_signal_says_so(node, heard, work, second
     with with_options(work, timeout=0.5, retries=1, backoff=0, subprocess=subprocess):
         result = finished(work.enqueue(seconds))
         assert [error.exception_class for error in result.errors] == [TimeoutError] * 2
-        while "task_finished" not in heard[result.id]:
+        while not heard[result.id].get("task_finished"):
             time.sleep(0.01)
     [sent] = heard[result.id]["task_finished"]
     assert (sent["status"], sent["attempts"], sent["errors"][-1][0]) == ("FAILED", 2, TimeoutError)
