@@ -36,7 +36,7 @@ if ! { "python$newest" -V && actionlint -version; } >/dev/null 2>&1; then
     from_conda_forge "$tools" "python=$newest.*=*_cp${newest/./}" actionlint
 fi
 
-# The quick tests use this machine's Python and disk. The other sessions take faster ones, if there are any.
+# The quick tests use this machine's Python and disk. The later sessions take faster ones, if there are any.
 use_faster_python_and_disk() {
     # pyenv builds Python without optimizations, which costs a tenth of the time.
     unoptimized=$(python3 -c 'import sysconfig as s

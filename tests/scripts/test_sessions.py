@@ -22,6 +22,8 @@ IN_FULL = ("exhaustive", "upgrade")
 #: Their tests take too long for every change.
 ON_DEMAND = ("bench", "crash")
 
+needs_bash = pytest.mark.skipif(os.name == "nt" or not shutil.which("bash"), reason="needs bash on a Unix")
+
 
 @pytest.fixture
 def sessions(monkeypatch):
@@ -83,11 +85,37 @@ def test_each_test_belongs_to_exactly_one_session(sessions, project):
     assert runs == dict.fromkeys(names, 1)
 
 
-def test_ci_calls_those_sessions(sessions):
-    gate, full = ((ROOT / ".ci" / name).read_text(encoding="utf-8") for name in ("run", "full"))
-    assert re.findall(r"^[^#\n]*\./scripts/test (.*)</dev/null", gate, re.MULTILINE) == [""]
+def run_gate(folder, failing="nothing"):
+    """Run .ci/run with a scripts/test that prints the names of its sessions, and fails for the session `failing`."""
+    for name in (".ci", "scripts"):
+        (folder / name).mkdir()
+    shutil.copy(ROOT / ".ci/run", folder / ".ci")
+    functions = 'actionlint() { :; }; use_faster_python_and_disk() { :; }; sessions() { ./scripts/test "$@"; }'
+    (folder / ".ci/prepare.sh").write_text(functions)
+    script = folder / "scripts/test"
+    script.write_text(
+        f"#!/bin/sh\nfor name in ${{*:-default}}; do echo $name; [ $name != {failing} ] || exit 1; done\n"
+    )
+    script.chmod(0o755)
+    return subprocess.run(["bash", ".ci/run"], cwd=folder, capture_output=True, text=True, check=False)
+
+
+@needs_bash
+@pytest.mark.parametrize("failing", ["default", "pypy_short", "short", "newest_short"])
+def test_the_gate_fails_with_any_session_and_shows_its_output(tmp_path, failing):
+    gate = run_gate(tmp_path, failing)
+    assert gate.returncode == 1
+    assert failing in gate.stdout.split()
+
+
+@needs_bash
+def test_ci_calls_those_sessions(sessions, tmp_path):
+    gate = run_gate(tmp_path)
+    assert gate.returncode == 0
+    assert gate.stdout.split().count("default") == 1
     assert f"tests-{sessions['RUNNING']}" in sessions["nox"].options.sessions
-    in_gate = set(re.search(r"^sessions (.*)", gate, re.MULTILINE)[1].split())
+    in_gate = set(gate.stdout.split()) - {"default", "--version"}
+    full = (ROOT / ".ci/full").read_text(encoding="utf-8")
     in_full = set(re.search(r"^parts=\((.*)\)", full, re.MULTILINE)[1].split())
     assert {*IN_GATE} <= in_gate <= sessions.keys()
     assert {*IN_FULL, "interop"} <= in_full <= sessions.keys()
