@@ -9,6 +9,7 @@ import random
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from functools import partial
+from itertools import count
 from typing import Any
 
 import pytest
@@ -17,7 +18,8 @@ from orbit_lite.directory import DirectoryMachine, ReplicatedDirectory
 from orbit_lite.directory._stuck import HOLD
 from orbit_lite.directory.replicated import _leases
 from orbit_lite.directory.replicated._leases import Answer, Pace, Renew, Support, Witness
-from orbit_lite.directory.replicated.commands import Register, encode_command
+from orbit_lite.directory.replicated.commands import Register, decode_reply, encode_command
+from orbit_lite.directory.replicated.registration import Registration
 from orbit_lite.errors import ConnectError, OrbitError, Status
 from orbit_lite.model import AddressableReference, NodeCapabilities, NodeId, NodeInfo
 from orbit_lite.raft import RaftConsensus
@@ -259,6 +261,31 @@ async def test_a_leader_that_receives_nothing_registers_no_new_life(phase: float
         town.network.carry = carry_outward
         town.cut = {(one, other) for one in NAMES for other in NAMES if victim in (one, other)}
         assert await town.moved(town.actors_of(victim)[0]) < 6.0
+
+
+@virtual_time
+async def test_a_node_whose_answers_stop_after_it_has_caught_up_registers_no_new_life() -> None:
+    machine, indexes, gets_answers = DirectoryMachine(), count(1), True
+
+    async def ask(command, timeout=None):
+        reply = machine.apply(next(indexes), encode_command(command))
+        if not gets_answers:
+            raise ConnectError("no answer")
+        return decode_reply(reply)
+
+    registration = Registration(ask, machine, None, incarnation=7, lease_duration=LEASE, request_timeout=1.0, grace=0.1)
+    registration.want(FAILOVER)
+    await registration.set(info(A))
+    await asyncio.sleep(2 * LEASE)
+
+    gets_answers = False
+    with pytest.raises(ConnectError):
+        await registration.set(info(A))
+    assert machine.nodes[A].incarnation == 7
+
+    gets_answers = True
+    await registration.set(info(A))
+    assert machine.nodes[A].incarnation == 8
 
 
 @virtual_time
