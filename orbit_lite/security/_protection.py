@@ -87,8 +87,13 @@ class Protection:
             return
         realm = None if security.certificate is None else cluster  # the cluster's CA keeps its name through a restore
         self.credentials = ClusterCredentials(
-            certificates.files, realm, identities=security.identities, is_revoked=certificates.record.is_revoked
+            certificates.files,
+            realm,
+            identities=security.identities,
+            is_revoked=certificates.record.is_revoked,
+            require_client_certificate=False,  # the guard checks each call: some need no identity, or have a token
         )
+        self.credentials._has_clients = True  # nodes call each other
         self.credentials._is_barred = certificates.record._is_barred
         self.credentials.local_name = certificates.hosts[0]
         if security.tokens is not None and authenticate is None:

@@ -41,7 +41,7 @@ def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
     files, text = CredentialFiles(certificate=path, key=path, roots=path), read_private(path)
     if "PRIVATE KEY-----" in text and "identity" not in header(text):
         credentials = ClusterCredentials(files, None)
-        credentials.load()
+        credentials.for_client()  # raises now, and not at the first call
         return None, credentials
     file = ClusterFile.read(path)
     check_pem(path)

@@ -1,7 +1,8 @@
 """Loads TLS credentials from files, and reloads them when they change.
 
 A handshake in memory tests each new pair: the key matches, the chain leads to a trusted CA, and it is valid now. If the
-test fails, the old pair stays in use and the log says why. Open connections keep their certificates.
+test fails, the old pair stays in use and the log says why. Open connections keep their certificates. A certificate
+that only a server can use may also come from one of the system's CAs, which are never trusted for peers.
 
 If our certificate has an identity (`orbit://…`), we accept any node of the same cluster as a server, at any address.
 Otherwise it comes from the user's own CA: we verify servers by host name, and look up identities in a table.
@@ -22,6 +23,7 @@ from typing import Any, Final, cast
 from orbit_lite._runtime.host import ssl
 from orbit_lite._system.files import mode_allows
 from orbit_lite._system.shell import shell_word
+from orbit_lite._system.tls import add_missing_roots
 from orbit_lite.errors import AuthenticationError, ConfigurationError, OrbitError, ParseError, quote
 from orbit_lite.model import Identity, Role
 from orbit_lite.rpc.tls import Sessions, restrict_to_http2
@@ -36,6 +38,8 @@ _log = logging.getLogger("orbit_lite.security")
 #: Seconds between two checks of the files, and how long before a long-lived certificate expires we start to warn.
 INTERVAL: Final = 5.0
 _SOON: Final = 30 * 86_400.0
+#: OpenSSL's X509_V_ERR_INVALID_PURPOSE: the certificate is not for this side of a connection.
+_INVALID_PURPOSE: Final = 26
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -71,10 +75,22 @@ class _Loaded:
     expires: float
     signature: tuple[object, ...]
     founding: str = ""
+    #: Why a client cannot present the certificate; "" if it can.
+    unfit_for_clients: str = ""
 
 
 class ClusterCredentials:
-    """TLS credentials for both sides; see `orbit_lite.rpc.tls.TlsCredentials`."""
+    """Certificates for mutual TLS, for servers and clients, which may change while the program runs.
+
+    The files need not exist before the first connection.
+
+    Args:
+        cluster: the cluster's name. None takes the name in our own certificate, if it has one.
+        identities: for certificates without an identity, by one of their alternative names.
+        is_revoked: returns whether the certificate with a serial number is revoked.
+        require_client_certificate: a server refuses a client unless its certificate comes from `files.roots`, is not
+            revoked, and names no other cluster. With False it serves such clients, too, and they have no identity.
+    """
 
     is_required = True
     local_name = "localhost"
@@ -86,19 +102,17 @@ class ClusterCredentials:
         *,
         identities: Mapping[str, Identity] | None = None,
         is_revoked: Callable[[str], bool] = lambda _: False,
+        require_client_certificate: bool = True,
     ) -> None:
-        """The files need not exist before the first connection.
-
-        cluster: the cluster's name; None: the one in our own certificate, if any.
-        identities: for certificates without an identity, by one of their alternative names.
-        is_revoked: returns whether the certificate with a serial number is revoked.
-        """
         self.sessions = Sessions()
         self.files = files
         self._cluster = cluster
         self._identities = dict(identities or {})
         self._is_revoked = is_revoked
+        self._require_client_certificate = require_client_certificate
         self._loaded: _Loaded | None = None
+        #: Whether clients use these credentials. Then a new certificate that is only for servers is refused.
+        self._has_clients = False
         self._complaint = ""
         #: Returns whether a certificate that the cluster has no record of is revoked, by serial number and identity.
         self._is_barred: Callable[[str, Identity], bool] = lambda _, __: False
@@ -110,8 +124,15 @@ class ClusterCredentials:
         return self._now().server
 
     def for_client(self) -> ssl.SSLContext:
-        """Return the context for the next connection that a client opens. Raises ConfigurationError without files."""
-        return self._now().client
+        """Return the context for the next connection that a client opens.
+
+        Raises ConfigurationError without files, and if the certificate is only for servers.
+        """
+        loaded = self._now()
+        if loaded.unfit_for_clients:
+            raise self._unusable(loaded.unfit_for_clients)
+        self._has_clients = True
+        return loaded.client
 
     @property
     def identity(self) -> Identity | None:
@@ -151,14 +172,15 @@ class ClusterCredentials:
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Identity | None:
         """Return a peer's identity from its verified certificate; None if it has none that is valid here.
 
-        Raises AuthenticationError for a server that is not a node of the cluster.
+        Raises AuthenticationError for a server that is not a node of the cluster, and for a client that
+        `require_client_certificate` refuses.
         """
         try:
             identity = self._identity_of(certificate)
             if is_server and self._is_of_cluster and (identity is None or Role.NODE not in identity.roles):
                 raise AuthenticationError(f"the server is no node of cluster {self._cluster!r}")
         except AuthenticationError as error:
-            if is_server:
+            if is_server or self._require_client_certificate:
                 raise
             _log.debug("a client's certificate is ignored: %s", error.message)  # the guard logs its denied calls
             return None
@@ -214,14 +236,17 @@ class ClusterCredentials:
         Raises ConfigurationError if they are missing or do not work together. Then nothing changes.
         """
         try:
-            self._loaded = _load(self.files)
+            loaded = _load(self.files, require_client_certificate=self._require_client_certificate)
         except (OSError, OrbitError, ValueError) as error:  # ssl.SSLError is an OSError
-            text = error.message if isinstance(error, OrbitError) else _reason(error)
-            raise ConfigurationError(
-                f"the certificate in {self.files.certificate or self.files.roots}: {text}"
-            ) from None
-        if self._cluster is None and self._loaded.identity is not None:
-            self._cluster = self._loaded.identity.cluster
+            raise self._unusable(error.message if isinstance(error, OrbitError) else _reason(error)) from None
+        if loaded.unfit_for_clients and self._has_clients:
+            raise self._unusable(loaded.unfit_for_clients)
+        self._loaded = loaded
+        if self._cluster is None and loaded.identity is not None:
+            self._cluster = loaded.identity.cluster
+
+    def _unusable(self, reason: str) -> ConfigurationError:
+        return ConfigurationError(f"the certificate in {self.files.certificate or self.files.roots}: {reason}")
 
     def refresh(self) -> bool:
         """Load the files if they have changed. If that fails, keep the old certificate and log the reason once.
@@ -285,13 +310,13 @@ def _reason(error: Exception) -> str:
     return (error.strerror if isinstance(error, OSError) else None) or type(error).__name__
 
 
-def _load(files: CredentialFiles) -> _Loaded:
+def _load(files: CredentialFiles, *, require_client_certificate: bool) -> _Loaded:
     signature = files.signature()  # first, so that a change during loading is noticed
     certificate, key = files.certificate, files.key
     for path in filter(None, dict.fromkeys((certificate, key, files.roots))):
         check_pem(path)
     server, client = _context(files, ssl.PROTOCOL_TLS_SERVER), _context(files, ssl.PROTOCOL_TLS_CLIENT)
-    server.verify_mode = ssl.CERT_OPTIONAL  # some methods need no identity, and some clients have a token
+    server.verify_mode = ssl.CERT_REQUIRED if require_client_certificate else ssl.CERT_OPTIONAL
     server.num_tickets = 1  # each takes as long as a signature
     if certificate is None or key is None:
         client.check_hostname = False
@@ -299,11 +324,11 @@ def _load(files: CredentialFiles) -> _Loaded:
     if mode_allows(key.stat(), 0o007):
         remedy = f"chmod 600 {shell_word(key)}, or `defaultMode: 0440` for a secret of Kubernetes"
         raise ConfigurationError(f"everybody can read the key in {key}: {remedy}")
-    shown = _try(files, server)
+    shown, unfit_for_clients = _try_both_sides(files, server)
     identity = Identity.of_certificate(shown)
     client.check_hostname = identity is None
     began, expires = (ssl.cert_time_to_seconds(shown[name]) for name in ("notBefore", "notAfter"))
-    return _Loaded(server, client, identity, began, expires, signature, _founding_in(shown))
+    return _Loaded(server, client, identity, began, expires, signature, _founding_in(shown), unfit_for_clients)
 
 
 def _hosts_in(path: Path) -> list[str]:
@@ -311,7 +336,7 @@ def _hosts_in(path: Path) -> list[str]:
     files = CredentialFiles(certificate=path, key=path, roots=path)
     server = _context(files, ssl.PROTOCOL_TLS_SERVER)
     server.verify_mode = ssl.CERT_REQUIRED
-    return [name.strip() for kind, name in _try(files, server).get("subjectAltName", ()) if kind != "URI"]
+    return [name.strip() for kind, name in _try_as_client(files, server).get("subjectAltName", ()) if kind != "URI"]
 
 
 def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
@@ -328,19 +353,53 @@ def _no_password() -> str:
     raise ConfigurationError("the key has a password: decrypt it first")
 
 
-def _try(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, Any]:
-    """Run a handshake in memory, as the client that presents the certificate. Return what the server sees of it."""
-    tester = _context(files, ssl.PROTOCOL_TLS_CLIENT)
-    tester.check_hostname, tester.verify_mode = False, ssl.CERT_NONE
+def _try_both_sides(files: CredentialFiles, server: ssl.SSLContext) -> tuple[dict[str, Any], str]:
+    """Return the certificate, and why a client cannot present it, or "". Raises SSLError if neither side can."""
+    try:
+        return _try_as_client(files, server), ""
+    except ssl.SSLCertVerificationError as for_clients:
+        try:
+            return _try_as_server(files), _reason(for_clients)
+        except ssl.SSLCertVerificationError:
+            if for_clients.verify_code == _INVALID_PURPOSE:  # it is meant for servers, so their reason says more
+                raise
+            raise for_clients from None
+
+
+def _try_as_client(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, Any]:
+    """Present the certificate to a server, and return what the server sees of it."""
+    client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    client.verify_mode = ssl.CERT_NONE
+    _, server_end = _shake_hands(client, server)
+    return _peer_certificate(server_end)
+
+
+def _try_as_server(files: CredentialFiles) -> dict[str, Any]:
+    """Present the certificate to a client that also trusts the system's CAs, and return what the client sees of it."""
+    client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
+    client.check_hostname = False
+    client.load_default_certs()
+    add_missing_roots(client)
+    client_end, _ = _shake_hands(client, _context(files, ssl.PROTOCOL_TLS_SERVER))
+    return _peer_certificate(client_end)
+
+
+def _shake_hands(client: ssl.SSLContext, server: ssl.SSLContext) -> tuple[ssl.SSLObject, ssl.SSLObject]:
+    """Run a handshake in memory. Return the client's end and the server's end."""
     to_client, to_server = ssl.MemoryBIO(), ssl.MemoryBIO()
     ends = (
-        tester.wrap_bio(to_client, to_server, server_side=False),
+        client.wrap_bio(to_client, to_server, server_side=False),
         server.wrap_bio(to_server, to_client, server_side=True),
     )
-    for end in (*ends, *ends):
+    for end in ends * 3:  # in TLS 1.2 the client finishes last, in its third step
         with suppress(ssl.SSLWantReadError):
             end.do_handshake()
-    shown = ends[1].getpeercert()
+    return ends
+
+
+def _peer_certificate(end: ssl.SSLObject) -> dict[str, Any]:
+    shown = end.getpeercert()
     if not shown:
         raise ConfigurationError("it cannot be shown to others")
     return shown

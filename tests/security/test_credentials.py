@@ -40,7 +40,9 @@ def certificate(uri: str = "", **others: Any) -> dict[str, Any]:
 
 @pytest.fixture
 def credentials(authority: Any) -> ClusterCredentials:
-    return ClusterCredentials(files(authority.issue(NODE.uri)), "bank", is_revoked=lambda serial: serial == "BAD")
+    """Return credentials as a node has them."""
+    issued = files(authority.issue(NODE.uri))
+    return ClusterCredentials(issued, "bank", is_revoked="BAD".__eq__, require_client_certificate=False)
 
 
 # ---------------------------------------------------------------- who counts

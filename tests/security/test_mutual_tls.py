@@ -1,0 +1,131 @@
+"""A bare server with `ClusterCredentials`: whom it serves, and which certificates it can present."""
+
+import shutil
+import ssl
+import subprocess
+
+import pytest
+from betterproto.lib.google.protobuf import StringValue
+
+from orbit_lite import OrbitNode
+from orbit_lite.errors import ConfigurationError, ConnectError
+from orbit_lite.rpc import Cardinality, Channel, Server
+from orbit_lite.security import ClusterCredentials, CredentialFiles
+from orbit_lite.security.security_config import SecurityConfig
+from tests.rpc.conftest import PATH, Service
+
+pytestmark = pytest.mark.pypy
+
+
+def files(issued, roots=None):
+    return CredentialFiles(certificate=issued.certificate, key=issued.key, roots=roots or issued.roots)
+
+
+def context(roots, issued=None):
+    made = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    made.load_verify_locations(roots)
+    if issued is not None:
+        made.load_cert_chain(issued.certificate, issued.key)
+    return made
+
+
+async def ask(credentials, client):
+    """Return the name under which a server with these credentials knows the client."""
+
+    async def name(call):
+        await call.recv_message()
+        await call.send_message(StringValue("nobody" if call.peer.identity is None else call.peer.identity.name))
+
+    async with Server([Service(name, Cardinality.UNARY_UNARY)]) as server:
+        await server.start("127.0.0.1", 0, ssl=credentials)
+        async with Channel("127.0.0.1", server.port, ssl=client, server_hostname="localhost") as channel:
+            return (await channel.unary_unary(PATH, StringValue(), StringValue)).value
+
+
+@pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.parametrize("fault", ["none", "other roots", "expired", "revoked", "other cluster"])
+async def test_a_client_without_a_valid_certificate_is_refused(authority, new_authority, fault, version):
+    issue = {
+        "none": lambda: None,
+        "other roots": lambda: new_authority().issue(),
+        "expired": lambda: authority.issue(days=-1),
+        "revoked": authority.issue,
+        "other cluster": lambda: authority.issue("orbit://bank/teller?roles=client"),
+    }
+    client = context(authority.roots, issue[fault]())
+    client.maximum_version = version
+    credentials = ClusterCredentials(files(authority.issue()), "shop", is_revoked=lambda _: fault == "revoked")
+    with pytest.raises(ConnectError):
+        await ask(credentials, client)
+
+
+async def test_a_refused_client_learns_that_it_needs_a_certificate(authority):
+    with pytest.raises(ConnectError, match=r"(?i)certificate.required"):
+        await ask(ClusterCredentials(files(authority.issue()), "shop"), context(authority.roots))
+
+
+@pytest.mark.parametrize("is_required", [True, False])
+async def test_a_client_with_a_certificate_is_known_by_it(authority, is_required):
+    credentials = ClusterCredentials(files(authority.issue()), "shop", require_client_certificate=is_required)
+    assert await ask(credentials, context(authority.roots, authority.issue("spiffe://till"))) == "spiffe://till"
+
+
+async def test_one_argument_makes_it_one_way(authority):
+    credentials = ClusterCredentials(files(authority.issue()), "shop", require_client_certificate=False)
+    assert await ask(credentials, context(authority.roots)) == "nobody"
+
+
+@pytest.fixture(scope="module")
+def for_servers(tmp_path_factory):
+    """Return a certificate that is only for servers, from a CA of its own."""
+    if shutil.which("openssl") is None:
+        pytest.skip("openssl is not installed")
+    folder = tmp_path_factory.mktemp("for_servers")
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    for command in (
+        f"{request} -keyout ca.key -out ca.crt -subj /CN=public",
+        f"{request} -keyout tls.key -out tls.crt -subj /CN=localhost -CA ca.crt -CAkey ca.key"
+        " -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:localhost -addext extendedKeyUsage=serverAuth",
+    ):
+        if subprocess.run(command.split(), cwd=folder, check=False, capture_output=True).returncode:
+            pytest.skip("openssl is older than 3.0")
+    return CredentialFiles(certificate=folder / "tls.crt", key=folder / "tls.key", roots=folder / "ca.crt")
+
+
+async def test_a_certificate_for_servers_serves_but_cannot_call(for_servers):
+    credentials = ClusterCredentials(for_servers, "shop", require_client_certificate=False)
+    assert await ask(credentials, context(for_servers.roots)) == "nobody"
+    with pytest.raises(ConfigurationError, match="certificate purpose"):
+        credentials.for_client()
+
+
+async def test_a_public_authority_vouches_for_the_server_but_for_no_client(
+    authority, new_authority, for_servers, tmp_path, monkeypatch
+):
+    credentials = ClusterCredentials(files(for_servers, authority.roots), "shop")
+    with pytest.raises(ConfigurationError, match="issuer"):
+        credentials.load()
+    public = new_authority()
+    (tmp_path / "system.pem").write_bytes(for_servers.roots.read_bytes() + public.roots.read_bytes())
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.pem"))
+    assert await ask(credentials, context(for_servers.roots, authority.issue("spiffe://till"))) == "spiffe://till"
+    with pytest.raises(ConnectError):
+        await ask(credentials, context(for_servers.roots, public.issue()))
+
+
+@pytest.mark.parametrize("has_called", [True, False])
+def test_a_renewal_does_not_take_the_certificate_from_a_client(authority, for_servers, tmp_path, has_called):
+    roots = tmp_path / "roots.pem"
+    roots.write_bytes(for_servers.roots.read_bytes() + authority.roots.read_bytes())
+    issued = authority.issue(into=tmp_path)
+    credentials = ClusterCredentials(files(issued, roots), "shop")
+    credentials.for_client() if has_called else credentials.for_server()
+    shutil.copy(for_servers.certificate, issued.certificate)
+    shutil.copy(for_servers.key, issued.key)
+    assert credentials.refresh() is not has_called
+
+
+async def test_a_node_refuses_a_certificate_for_servers_since_it_calls_other_nodes(for_servers):
+    security = SecurityConfig(certificate=for_servers.certificate, key=for_servers.key, roots=for_servers.roots)
+    with pytest.raises(ConfigurationError, match="certificate purpose"):
+        await OrbitNode(port=0, security=security).start()
