@@ -214,6 +214,14 @@ async def write_website() -> None:
     await website.begin()
 
 
+async def write_outbox() -> None:
+    """Leave `outbox.sqlite3` with the table of Django's outbox, `outbox` with its runs, and `outbox.json` with ids."""
+    from releases import outbox, runs  # noqa: PLC0415  # it needs Django
+
+    runs.outside.era = "old"
+    await outbox.begin()
+
+
 async def write_etcd(url: str) -> None:
     """Leave `etcd.json`: the keys of a cluster with one node."""
     from orbit_lite.etcd import Etcd  # noqa: PLC0415  # as above
