@@ -106,7 +106,8 @@ class Connection:
         self.out = bytearray()
         #: Bounds the stretched windows of several connections, if a user sets it before the first stream.
         self.reserve: Reserve | None = None
-        #: A user may note here when it sent something. A WINDOW_UPDATE clears it, since it shows that the peer reads.
+        #: A user may note here when it sent something. Frames that show that the peer reads clear it: a WINDOW_UPDATE,
+        #: and the acknowledgement of any SETTINGS but the first.
         self.unanswered_since: float | None = None
 
         #: When the last bytes arrived.
@@ -522,6 +523,10 @@ class Connection:
     def ping(self, data: bytes) -> None:
         """Send a PING with eight bytes of data. The answer causes a PingAcknowledged event."""
         self.out += wire.ping_frame(data)
+
+    def send_empty_settings(self) -> None:
+        """Send SETTINGS that change nothing. The peer has to acknowledge them (RFC 9113 §6.5.3)."""
+        self.out += wire.settings_frame(())
 
     def go_away(self, code: int, last_stream_id: int | None = None, debug: bytes = b"") -> None:
         """Send GOAWAY. last_stream_id: by default the last one that the peer opened. Open streams continue."""

@@ -59,7 +59,9 @@ def _read_settings(h2: Connection, events: list[Event], stream_id: int, flags: i
     if flags & wire.ACK:
         if payload:
             raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "acknowledgement of SETTINGS with content")
-        if h2.settings_sent is not None and h2.probe is not None:
+        if h2.settings_sent is None:
+            h2.unanswered_since = None
+        elif h2.probe is not None:
             h2.probe.note_round_trip(h2.now - h2.settings_sent)
         h2.settings_sent = None
         return

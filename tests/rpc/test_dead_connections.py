@@ -8,7 +8,7 @@ import ctypes
 import math
 import socket
 import struct
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from pathlib import Path
 
 import pytest
@@ -231,13 +231,49 @@ async def test_an_upload_that_is_read_and_calls_that_are_answered_keep_their_con
 
 @virtual_time
 async def test_the_calls_of_a_connection_that_was_left_by_mistake_go_on():
-    async with serving(), connected() as channel, subscription(channel) as reading:
+    async with serving() as server, connected() as channel, subscription(channel) as reading:
         await asyncio.sleep(5)
+        stall_requests(server.clients[0])
+        asyncio.get_running_loop().call_later(40, server.clients[0].other.resume_reading)
         async with request(channel, "Up") as call:
             await call.send_all([b"1000"])
             assert await call.recv_message() == b"0"
         assert not channel.is_connected
         assert not reading.done()
+
+
+async def open_quiet_call(stack, channel):
+    """Begin a call whose server sends nothing, not even headers."""
+    call = await stack.enter_async_context(request(channel, "Up"))
+    stack.push_async_callback(call.cancel)
+    await call.send_message(b"%d" % DAY)
+
+
+@pytest.mark.parametrize("kind", ["channel", "pool"])
+@pytest.mark.parametrize("pause", [2, 31, 400])
+@virtual_time
+async def test_quiet_calls_to_a_healthy_server_share_one_connection(kind, pause):
+    async with serving() as server, connected(kind) as channel, AsyncExitStack() as stack:
+        for _ in range(60):
+            await open_quiet_call(stack, channel)
+            await asyncio.sleep(pause)
+        assert (len(server.clients), server.in_flight) == (1, 60)
+
+
+@pytest.mark.parametrize("kind", ["channel", "pool"])
+@pytest.mark.parametrize("fault", [stall, stall_requests])
+@virtual_time
+async def test_each_further_stall_is_noticed_while_the_connections_that_were_left_have_calls(kind, fault):
+    moves_after, _ = TABLE["the same, when a quiet call has used up the permitted ping"]
+    async with serving() as server, connected(kind) as channel, AsyncExitStack() as stack:
+        for stalls in range(1, 4):
+            for _ in range(2):
+                await open_quiet_call(stack, channel)
+                await asyncio.sleep(35)
+            fault(server.clients[-1])
+            began = now()
+            assert await first_answer(channel) - began == pytest.approx(moves_after, abs=0.3)
+            assert len(server.clients) == 1 + stalls
 
 
 # ---------------------------------------------------------------- lost packets

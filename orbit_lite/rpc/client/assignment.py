@@ -8,6 +8,9 @@ ends. A call gets a connection at once or waits in line. The rules:
   whether the server answers. After that, as many are dialled at once as the waiting calls can fill.
 - At most `max_connections` are open or being dialled. Retiring ones do not count: otherwise one call that never ends
   could keep all others from getting a connection.
+- Such calls must not collect connections, either. While `max_connections` are retiring, an old connection that has
+  calls and room for more stays open to new calls.
+- A call never takes a connection that has been idle for `max_idle`, even if no clean-up has run meanwhile.
 - Waiting calls are served first come, first served, and at most `max_waiting` may wait.
 - A connection that is lost, or that its peer is closing, takes no more calls from that moment.
 - After a failure, `redial` sets the time of the next dial. A failed dial fails the waiting calls, unless an open
@@ -106,7 +109,7 @@ class Assignment:
         the caller may wait before a dial begins; beyond that, return Postponed. Raises OverloadedError if too many
         wait.
         """
-        self._sweep(now)
+        self.retire(now, self.config.max_idle)
         self._grant(now)
         if not self.waiting and (slot := self._best(now, avoid)) is not None:
             return self._take(slot, now)
@@ -129,6 +132,7 @@ class Assignment:
             or now >= slot.retires
             or slot.calls + 1 >= self.config.soft_stream_limit
             or slot.connection.has_left
+            or now - slot.last_used >= self.config.max_idle
         ):
             return None
         slot.calls += 1
@@ -136,7 +140,7 @@ class Assignment:
 
     def take(self, now: float) -> Slot | None:
         """Begin a call like `ask`, but return None if it would have to wait."""
-        self._sweep(now)
+        self.retire(now, self.config.max_idle)
         if self.waiting or (slot := self._best(now, None)) is None:
             return None
         return self._take(slot, now)
@@ -199,6 +203,10 @@ class Assignment:
         self.redial.failed(now, draw)
         self._sweep(now)
         return [] if self.dials or any(self._usable(now)) else self.abandon()
+
+    def dial_cancelled(self) -> None:
+        """Note a dial that has ended without a result, which says nothing about the peer."""
+        self.dials -= 1
 
     def abandon(self) -> list[Waiter]:
         """Remove all waiters from the line and return them."""
@@ -272,11 +280,20 @@ class Assignment:
             if slot.connection.has_left and not slot.is_retiring:
                 slot.is_retiring = True
                 self.redial.ended(now, slot.has_to_last, well=slot.connection.ended_well)
-            elif now >= slot.retires:
-                slot.is_retiring = True
+            elif now >= slot.retires and not slot.is_retiring:
+                if self._has_to_stay(slot, now):
+                    slot.retires = now + self.config.max_age
+                else:
+                    slot.is_retiring = True
             if slot.is_retiring and slot.calls == 0:
                 self.slots.remove(slot)
                 self.closing.append(slot.connection)
+
+    def _has_to_stay(self, old: Slot, now: float) -> bool:
+        """Return whether a connection goes on taking calls beyond its age, since too many are retiring already."""
+        retiring = sum(slot.is_retiring and not slot.connection.has_left for slot in self.slots)
+        is_replaced = len(list(self._usable(now))) + self.dials >= self.max_connections
+        return retiring >= self.max_connections and 0 < old.calls < self._hard_limit(old) and not is_replaced
 
 
 _lazy.offer(__name__)

@@ -10,8 +10,10 @@ By default, the servers of Java, Go and grpcio forgive two PINGs after their las
 permit one in five minutes. One of the two may measure the window. So a client that rations its PINGs sends one here,
 and then waits for an answer to a call, or for PERMITTED_INTERVAL.
 
-Calls test a connection, too. If the peer shows for `interval` no sign of having got a call, the client doubts the
-connection, whether or not that call still waits. That needs no PING, but where one is permitted it may clear the doubt.
+Calls test a connection, too. If the peer shows for `interval` no sign of having got a call, either the call is quiet or
+the connection has stalled. To find out, the client sends a *challenge*, whether or not that call still waits: an empty
+SETTINGS frame, which the peer has to acknowledge, and which is no PING. It doubts the connection if no answer comes
+soon. Each challenge follows a new call, so a connection without new calls gets only the permitted PINGs.
 
 A loss of packets that is shorter than `timeout` must end no call. TCP may resend a packet only long after such a loss,
 so a PING gets the `recovery_time` if packets were lost meanwhile.
@@ -31,7 +33,7 @@ __all__ = ["KeepAlive"]
 
 #: How late a scan may be if connections share a timer, as a fraction of the shorter of interval and timeout.
 _SLACK = 0.05
-#: Seconds of silence before the early PING, and from that PING until the connection is doubted.
+#: Seconds of silence before the early PING, and from that PING or a challenge until the connection is doubted.
 EARLY = 1.0
 DOUBT = 2.0
 #: Seconds between PINGs that any server permits: five minutes, with a margin for its clock.
@@ -54,6 +56,7 @@ class Watched(Protocol):
 
     last_received: float
     pinged_at: float | None
+    challenged_at: float
     gives_up_at: float
     is_hurried: bool
 
@@ -66,6 +69,7 @@ class Watched(Protocol):
     @property
     def may_have_lost_packets(self) -> bool: ...
     def ping(self) -> None: ...
+    def challenge(self) -> None: ...
     def doubt(self) -> None: ...
     def give_up(self, reason: str) -> None: ...
 
@@ -145,7 +149,10 @@ class KeepAlive:
         """Test a connection, doubt it, or give it up, if it is time. Return when to check it again."""
         since = connection.unanswered_since
         overdue_at = math.inf if since is None else since + self._interval
-        if overdue_at + self._doubt <= now:
+        if connection.challenged_at < overdue_at <= now:
+            connection.challenged_at = now
+            connection.challenge()
+        elif overdue_at <= now and connection.challenged_at + self._doubt <= now:
             connection.doubt()
             overdue_at = math.inf
         asked = connection.pinged_at
@@ -153,7 +160,7 @@ class KeepAlive:
             due = self._await_answer(connection, asked, now)
         else:
             due = self._ping_if_due(connection, overdue_at, now)
-        return min(due, overdue_at if overdue_at > now else overdue_at + self._doubt)
+        return min(due, overdue_at if overdue_at > now else connection.challenged_at + self._doubt)
 
     def _await_answer(self, connection: Watched, asked: float, now: float) -> float:
         """Do what `_due` does while a PING is unanswered. asked: when it was sent."""

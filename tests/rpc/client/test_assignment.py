@@ -288,6 +288,26 @@ def test_an_old_connection_takes_no_new_calls_and_is_replaced(draw: float, age: 
     assert pool.redial.failures == 0
 
 
+@pytest.mark.parametrize(("limit", "connections"), [(1000, 3), (10, 7)])
+def test_calls_that_never_end_collect_only_the_old_connections_that_they_need(limit: int, connections: int) -> None:
+    pool = make(most=2, max_age=100.0)
+    for now in range(0, 5000, 101):
+        if isinstance(pool.ask(now), Waiter):
+            assert pool.dial_due(now) == 0.0
+            open_one(pool, now, limit)
+    assert (pool.open_calls, pool.open_connections) == (50, connections)
+
+
+@pytest.mark.parametrize("how", ["ask", "take", "take_only"])
+def test_a_call_takes_no_connection_that_has_been_idle_for_too_long(how: str) -> None:
+    pool = make(max_idle=10.0)
+    open_one(pool)
+    slot = getattr(pool, how)(9.0)
+    pool.ended(slot, 9.0)
+    assert getattr(pool, how)(19.0) is not slot
+    assert slot.calls == 0
+
+
 def test_idle_connections_are_closed_and_busy_ones_kept() -> None:
     pool = make(most=2)
     idle, busy = open_one(pool), open_one(pool)

@@ -25,6 +25,7 @@ class Watched:
         self.last_received = self.loop.time()
         self.pinged_at: float | None = None
         self.gives_up_at = 0.0
+        self.challenged_at = -math.inf
         self.is_hurried = False
         self.is_worth_a_ping = wanted
         self.may_be_asked_early = True
@@ -39,6 +40,9 @@ class Watched:
         if self.answers > 0:
             self.answers -= 1
             self.loop.call_later(0.001, self.receive)
+
+    def challenge(self) -> None:
+        self.note("challenge")
 
     def doubt(self) -> None:
         self.note("doubt")
@@ -133,6 +137,18 @@ def test_a_peer_that_is_only_slow_is_asked_early_once_for_each_answer() -> None:
         keeper.hurry(watched)
         await asyncio.sleep(10.0)
         assert watched.told[2:] == [("ping", 41.0)]
+
+    run(scenario())
+
+
+def test_a_call_that_is_long_overdue_still_leaves_the_peer_time_to_answer_a_challenge() -> None:
+    """As after a rest of the event loop."""
+
+    async def scenario() -> None:
+        keep_alive(watched := Watched(wanted=False))
+        watched.unanswered_since = -100.0
+        await asyncio.sleep(33.0)
+        assert watched.told == [("challenge", 30.0), ("doubt", 30.0 + DOUBT)]
 
     run(scenario())
 
