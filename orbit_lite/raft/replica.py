@@ -1,7 +1,8 @@
 """Applies committed entries to the state machines in order, and moves snapshots between them and the store.
 
-Entries are applied in the loop. Snapshots are made, written and read in threads. Entries that are committed while a
-snapshot is being restored wait in the log until it is done, and until the large machines have their states.
+Entries are applied in the loop, in slices of time. After each slice applying rests, so that a slow state machine holds
+up no heartbeats. Snapshots are made, written and read in threads. Entries that are committed while a snapshot is being
+restored wait in the log until it is done, and until the large machines have their states.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
+from contextvars import Context
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import Any
@@ -29,8 +31,12 @@ from orbit_lite.raft.transfer import StateFetcher, in_thread
 
 __all__ = ["Replica", "parts_of"]
 
-#: Entries applied before other tasks of the loop may run; no more than a Ready can have.
+#: Entries from which a Ready may have left others out; no more than a Ready can have.
 _BURST = 256
+#: Length of a slice of applying, as a fraction of the heartbeat interval.
+_SLICE = 1 / 3
+#: Seconds of rest after a slice. One turn of the loop is too little: a heartbeat and its answer need several.
+_REST = 0.002
 #: Bytes of a snapshot to read from the store at a time.
 _PART = 1024 * 1024
 
@@ -60,6 +66,11 @@ class Replica:
         #: How many tasks need the log as it is: no snapshot is taken until they are done.
         self.holders = 0
         self._is_over = False
+        self._loop = loop = asyncio.get_running_loop()
+        # uvloop's clock stands still during a callback.
+        self._clock = loop.time if isinstance(loop, asyncio.BaseEventLoop) else time.monotonic
+        self._slice = self.core.config.heartbeat_interval * _SLICE
+        self._time_left = self._slice  # of the current slice; applying rests while none is left
         self._reads: list[tuple[int, asyncio.Future[None]]] = []
         self._given_up: OrbitError | None = None
         self._wanted: SnapshotMeta | None = None  # the snapshot to restore next
@@ -89,33 +100,47 @@ class Replica:
             return False
         if not self.is_behind:
             self._apply(ready.committed)
+            if self._time_left <= 0:
+                self.core._take_back(self.machines.index)
+                return False  # `_end_rest` asks for them
         return len(ready.committed) >= _BURST
 
     def _apply(self, committed: Sequence[LogEntry]) -> None:
-        machines, proposals = self.machines, self.proposals
+        """Apply entries until the slice ends. Calls share a slice, because many may come in one turn of the loop."""
+        if self._time_left <= 0:
+            return
+        machines, proposals, clock = self.machines, self.proposals, self._clock
+        end = clock() + self._time_left
         for entry in committed:
             proposals.applied(entry.term, entry.index, outcome := machines.apply(entry))
             if proposals.batches:
                 proposals.recognise(entry.command, outcome)
             if entry.index <= self.core.log.configuration_index:
                 self.applied(entry)
+            self._time_left = end - clock()
+            if self._time_left <= 0:
+                self._loop.call_later(_REST, self._end_rest, context=Context())
+                break
         self._answer_reads()
         if self.core.is_snapshot_due(self._snapshot_index, machines.index):
             self.begin_snapshot()
 
+    def _end_rest(self) -> None:
+        self._time_left = self._slice
+        self.wake()
+
     def check_room(self) -> None:
-        """Raise ProposalDropped when too many entries in memory wait for a restore.
+        """Raise ProposalDropped when too many entries in memory wait for a restore, or for a slow state machine.
 
         The entries up to a received state do not count: it can only be restored once the log has them.
         """
-        if not self.is_behind:
+        if not self.is_behind and self._time_left > 0:
             return
         core, log = self.core, self.core.log
         since = max(log.base_index, self.machines.index, self.fetcher.index)
         if since < core.last_index and log.wire_bytes_behind(since) > core.config.max_uncommitted_bytes:
-            raise ProposalDropped(
-                f"{core.node_id} cannot apply entries yet, and takes no more until then: {self.fetcher.waits}"
-            )
+            reason = self.fetcher.waits if self.is_behind else "its state machines are busy with earlier entries"
+            raise ProposalDropped(f"{core.node_id} cannot apply entries yet, and takes no more until then: {reason}")
 
     async def _restore_and_catch_up(self) -> None:
         """Restore the latest snapshot, then apply what the log has after it."""
@@ -128,7 +153,7 @@ class Replica:
             while core.first_index <= machines.index + 1 <= core.applied:
                 self._apply(core.log.slice(machines.index + 1, min(core.applied, machines.index + _BURST)))
                 if machines.index < core.applied:
-                    await asyncio.sleep(0)
+                    await asyncio.sleep(0 if self._time_left > 0 else _REST)
             self.is_behind = machines.index < core.applied
         self.wake()
 

@@ -63,7 +63,7 @@ def pre_vote(raft: RaftState, request: PreVoteRequest, token: object) -> None:
     )
     is_granted = is_free and not _hears_leader(raft) and _may_vote_for(raft, request)
     is_orphan = raft.role is Role.FOLLOWER and raft.leader is not None and not _hears_leader(raft)
-    if raft.is_thrifty and is_orphan and not is_granted and not raft.is_reluctant:
+    if raft.is_thrifty and is_orphan and not is_granted and not raft.lets_others_lead:
         raft.next_deadline = raft.now  # the lost leader may have spared the candidate, so this node must campaign
     term = request.term if is_granted else raft.term
     raft.answer(token, PreVoteResponse(term, is_granted, raft.node_id))
@@ -280,7 +280,7 @@ def timeout_now(raft: RaftState, request: TimeoutNowRequest, token: object) -> N
     raft.heed_term(request.term, request.leader_id)
     raft.answer(token, TimeoutNowResponse(raft.term, raft.node_id))
     is_leaders = request.term == raft.term and raft.role is not Role.LEADER and raft.leader in {None, request.leader_id}
-    if is_leaders and candidate.may_campaign(raft) and not raft.is_reluctant:
+    if is_leaders and candidate.may_campaign(raft) and not raft.lets_others_lead:
         candidate.elect(raft, transfer=True)
 
 

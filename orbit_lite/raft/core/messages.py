@@ -257,6 +257,7 @@ class Outgoing:
     round: int = 0
     transfer: bool = False
     _is_notice: bool = field(default=False, repr=False, compare=False)  # it only reports a commit: no answer is needed
+    _is_for_reads: bool = field(default=False, repr=False, compare=False)  # a heartbeat that only reads need
 
 
 @dataclass(slots=True, unsafe_hash=True)

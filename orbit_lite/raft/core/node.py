@@ -36,7 +36,7 @@ from orbit_lite.model import (
     VoteRequest,
     VoteResponse,
 )
-from orbit_lite.raft.core import candidate, follower, leader
+from orbit_lite.raft.core import _stalls, candidate, follower, leader
 from orbit_lite.raft.core.messages import (
     Configuration,
     HardState,
@@ -58,12 +58,12 @@ from orbit_lite.raft.core.messages import (
     TimeoutNowResponse,
 )
 from orbit_lite.raft.core.raft_config import RaftConfig
-from orbit_lite.raft.core.state import RaftState
+from orbit_lite.raft.core.state import Leadership, RaftState
 from orbit_lite.raft.core.status import FollowerStatus, RaftStatus
 
 __all__ = ["RaftCore"]
 
-#: Most entries that one Ready hands out to be applied, so that a node that catches up stays responsive.
+#: Most entries that one Ready hands out to be applied.
 _MAX_COMMITTED = 1024
 
 #: The fewest bytes of entries for which a snapshot is taken before it must be.
@@ -135,21 +135,25 @@ class RaftCore(RaftState):
             configuration=self.configuration,
             configuration_index=self.log.configuration_index,
             transfer=leadership.transfer.target if leadership is not None and leadership.transfer is not None else None,
-            followers=tuple(
-                FollowerStatus(
-                    node_id=progress.node_id,
-                    is_voter=progress.node_id in self.configuration.voters,
-                    state=progress.state,
-                    match_index=progress.match_index,
-                    next_index=progress.next_index,
-                    silence=self.now - progress.last_contact,
-                    inflight_appends=progress.inflight_appends,
-                    inflight_bytes=progress.inflight_bytes,
-                    snapshot_offset=progress.snapshot_offset,
-                )
-                for progress in (leadership.progress.values() if leadership is not None else ())
-            ),
+            followers=() if leadership is None else self._followers(leadership),
             fault=self.fault,
+        )
+
+    def _followers(self, leadership: Leadership) -> tuple[FollowerStatus, ...]:
+        return tuple(
+            FollowerStatus(
+                node_id=progress.node_id,
+                is_voter=progress.node_id in self.configuration.voters,
+                state=progress.state,
+                match_index=progress.match_index,
+                next_index=progress.next_index,
+                silence=self.now - progress.last_contact,
+                inflight_appends=progress.inflight_appends,
+                inflight_bytes=progress.inflight_bytes,
+                snapshot_offset=progress.snapshot_offset,
+                stall=_stalls.stall_seconds(self, leadership, progress),
+            )
+            for progress in leadership.progress.values()
         )
 
     # ------------------------------------------------------------ inputs
@@ -316,6 +320,11 @@ class RaftCore(RaftState):
         if duties.reads:
             ready.reads, duties.reads = tuple(duties.reads), []
         return ready
+
+    def _take_back(self, applied: int) -> None:
+        """Hand out the committed entries after an index again, unless a leader's snapshot has replaced them."""
+        if applied >= self.log.base_index:
+            self.applied = applied
 
     def _begin_write(self, ready: Ready) -> None:
         """Hand out what must be stored (figure 2). A new commit index goes along, but is not worth a write alone."""

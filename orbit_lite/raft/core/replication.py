@@ -13,10 +13,12 @@ __all__ = ["appended", "farewell", "heartbeat", "installed", "replicate", "unrea
 _MAX_KEPT_APPENDS = 4
 
 
-def heartbeat(raft: RaftState, progress: Progress, *, is_notice: bool = False) -> None:
+def heartbeat(raft: RaftState, progress: Progress, *, is_notice: bool = False, is_for_reads: bool = False) -> None:
     """Send an AppendEntries without entries. Followers accept it, because it builds on an entry that they hold.
 
-    is_notice: it only reports a commit, and needs no answer.
+    Args:
+        is_notice: it only reports a commit, and needs no answer.
+        is_for_reads: it is not due, but reads wait for its round.
     """
     log, match = raft.log, progress.match_index
     term = log.term(match)
@@ -26,6 +28,7 @@ def heartbeat(raft: RaftState, progress: Progress, *, is_notice: bool = False) -
         progress.node_id,
         AppendEntriesRequest(raft.term, raft.node_id, prev_log_index, prev_log_term, (), commit),
         is_notice=is_notice,
+        is_for_reads=is_for_reads,
     )
 
 
@@ -109,8 +112,10 @@ def appended(
         elif hint >= prev_log_index:
             # Its entry there has an older term than ours, so its log holds none of our entries of our term.
             hint = log.last_with_term_up_to(request.prev_log_term - 1, prev_log_index - 1)
-        progress.reject(prev_log_index, hint)
+        if progress.reject(prev_log_index, hint):
+            progress.taken_at = raft.now
         return False
+    progress.is_writing = response.last_log_index > max(progress.match_index, prev_log_index + len(request.entries))
     if not request.entries and progress.state is ProgressState.PROBE and raft.is_carrying(progress.node_id):
         return False  # a heartbeat has overtaken the probe, whose entries must not be sent again
     index = prev_log_index + len(request.entries)
@@ -140,6 +145,7 @@ def installed(
     if response.next_offset > progress.snapshot_offset:
         progress.become_snapshot(snapshot)
         progress.snapshot_offset = response.next_offset
+        progress.taken_at = raft.now
     elif request.offset == progress.snapshot_offset:
         # It has less than we thought, or took nothing: continue from there, but only once it answers again.
         progress.snapshot_offset = response.next_offset

@@ -15,7 +15,10 @@ __all__ = ["FollowerStatus", "RaftStatus"]
 class FollowerStatus:
     """What the leader knows about one other node.
 
-    silence: seconds since its last answer. snapshot_offset: bytes of the snapshot that it has, in state SNAPSHOT.
+    Attributes:
+        silence: seconds since its last answer.
+        snapshot_offset: bytes of the snapshot that it has, in state SNAPSHOT.
+        stall: seconds for which it has answered heartbeats but taken no entries. 0 until that is overdue.
     """
 
     node_id: NodeId
@@ -27,6 +30,7 @@ class FollowerStatus:
     inflight_appends: int
     inflight_bytes: int
     snapshot_offset: int
+    stall: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,6 +29,7 @@ def test_entries_are_sent_again_only_when_the_transport_no_longer_carries_them(s
         [sent] = node.reply(sent, node.refusal(sent, 0))
     carried = {N2}
     node.core.is_carrying = carried.__contains__
+    node.core.moved_at = lambda _: node.now
     if case == "an older copy fails":
         node.core.unreachable(sent, node.now)
         assert node.core.leadership.progress[N2].inflight_appends == 1

@@ -1,0 +1,55 @@
+"""When a follower is stalled: it answers heartbeats, but takes none of the entries that it lacks.
+
+Heartbeats are small and have a connection of their own, so they pass where entries do not, as behind a tunnel that
+loses large packets. They would keep a leader in office that can commit nothing.
+
+A follower takes entries when it confirms some, when the search for its matching entry gets ahead, when it stores a
+chunk of a snapshot, and while the transport sees their bytes arrive. So a thin link is no stall.
+"""
+
+from __future__ import annotations
+
+from orbit_lite.raft.core.progress import Progress, ProgressState
+from orbit_lite.raft.core.state import Leadership, RaftState
+
+__all__ = ["find_successor", "note_movement", "stall_seconds"]
+
+#: Election timeouts for a follower that may be working unseen: its disk writes, or the transport reports no bytes.
+_LONG_PATIENCE = 5
+
+
+def note_movement(raft: RaftState, leadership: Leadership) -> None:
+    """Note which followers lack nothing, and whose bytes move. Call this with each heartbeat."""
+    for progress in leadership.progress.values():
+        if progress.match_index >= leadership.released:
+            progress.taken_at = raft.now
+        elif raft.moved_at is not None:
+            progress.taken_at = max(progress.taken_at, raft.moved_at(progress.node_id))
+
+
+def stall_seconds(raft: RaftState, leadership: Leadership, progress: Progress) -> float:
+    """Return how long a stalled follower has taken nothing; 0 if it is not stalled."""
+    is_heard = raft.now - progress.last_contact < raft.config.election_timeout_max
+    if is_heard and progress.last_contact >= _overdue_at(raft, leadership, progress):
+        return raft.now - progress.taken_at
+    return 0.0
+
+
+def find_successor(raft: RaftState, leadership: Leadership) -> Progress | None:
+    """Return the voter that should lead instead, if entries reach no majority although voters answer.
+
+    That is a stalled voter, because a voter that is reached may be behind the same broken link.
+    """
+    voters, own_vote = leadership.voters, leadership.counts_itself
+    reached = own_vote + sum(raft.now < _overdue_at(raft, leadership, progress) for progress in voters)
+    if 2 * reached > own_vote + len(voters):
+        return None
+    stalled = [progress for progress in voters if stall_seconds(raft, leadership, progress)]
+    return max(stalled, key=lambda progress: progress.match_index, default=None)
+
+
+def _overdue_at(raft: RaftState, leadership: Leadership, progress: Progress) -> float:
+    """Return the time by which a follower should have taken something."""
+    is_unseen = raft.moved_at is None or progress.is_writing or progress.state is ProgressState.SNAPSHOT
+    patience = raft.config.election_timeout_max * (_LONG_PATIENCE if is_unseen else 1)
+    return max(progress.taken_at, leadership.grace) + patience
