@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
@@ -13,6 +13,8 @@ from orbit_lite._admin.status.client import AdminClient
 from orbit_lite.errors import ConnectError, OrbitError, Status, quote
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.raft import ChangeRefused
+from orbit_lite.raft._members.majority import why_needed
+from orbit_lite.raft.core.quorum import is_majority
 from orbit_lite.security import ClusterFile
 from orbit_lite.security._signing.tools import SIGNING_ADVICE
 from orbit_lite.services import RaftAdminClient, RaftReport
@@ -105,7 +107,8 @@ async def rebalance_all(
 async def keep_majority(node: Remote, *, removed: NodeId | None = None) -> None:
     """Raise ChangeRefused if the cluster cannot spare the node, or else the one that is to be removed.
 
-    The command decides, not the node: so it also protects the nodes of earlier releases, which an upgrade drains.
+    This is the leader's check of a removal, made before the request. So it also protects the nodes of earlier releases,
+    and knows which voters are drained.
     """
     try:
         report = await ask(node, lambda its: its.raft.status())
@@ -125,20 +128,10 @@ async def keep_majority(node: Remote, *, removed: NodeId | None = None) -> None:
         reached = await _reached_by(node)
         states |= {name: "" if str(name) in reached else "does not answer" for name in urls if states[name] is None}
     missing = {name: state for name, state in states.items() if state}
-    if takes_majority(voters, missing, leaving, is_removed=removed is not None):
-        lacking = ", ".join(f"{name} {state}" for name, state in missing.items())
-        raise ChangeRefused(
-            f"without {leaving} the cluster would lose its majority and stop: of its {len(voters)} voters, {lacking}. "
-            "Wait until `orbit-lite doctor` finds all members well, or add --force"
-        )
-
-
-def takes_majority(
-    voters: Collection[NodeId], missing: Collection[NodeId], leaving: NodeId, *, is_removed: bool
-) -> bool:
-    """Return whether a majority of the voters is there now, and would not be without the one that is leaving."""
-    there = len(voters) - len(missing)
-    return leaving not in missing and there > len(voters) // 2 and there - 1 <= (len(voters) - is_removed) // 2
+    if not is_majority(voters, voters.keys() - missing.keys()):
+        return  # the cluster has stopped already
+    if reason := why_needed(leaving, voters, missing, is_removed=removed is not None):
+        raise ChangeRefused(f"{reason}. Wait until `orbit-lite doctor` finds all members well, or add --force")
 
 
 async def _state(node_id: NodeId, voter: Remote) -> str | None:

@@ -27,7 +27,7 @@ from orbit_lite.raft.core.status import RaftStatus
 from orbit_lite.raft.driver import Driver
 from orbit_lite.raft.machines import Machines, version_name
 from orbit_lite.raft.metrics import RaftMetrics
-from orbit_lite.raft.observers import Observers
+from orbit_lite.raft.observers import LeaderWork, Observers
 from orbit_lite.raft.opening import open_core
 from orbit_lite.raft.operations import Operations
 from orbit_lite.raft.pieces import StatePiece
@@ -93,6 +93,7 @@ class RaftConsensus:
         #: Machines whose commands get no session by default, since they or their callers recognise repetitions.
         self._sessionless = {LiteKind.DIRECTORY, *self._machines.large}
         self._is_stopped = False
+        self._start_ended = asyncio.Event()  # set once the node has started, or never will
         self._thread: StoreThread | None = None
         self._driver: Driver | None = None
         #: Awaited with a timeout before a node is added. It may raise ChangeRefused.
@@ -111,7 +112,8 @@ class RaftConsensus:
             transport.bind(self)
         config = self.config
         if not isinstance(transport, LiteRaftTransport):
-            config = replace(config, pre_vote=False)
+            # Without snapshots, a follower can catch up only from the log, so all of the log must stay.
+            config = replace(config, pre_vote=False, snapshot_trailing_entries=1 << 62, snapshot_trailing_bytes=1 << 40)
         soon, name = asyncio.get_running_loop().call_soon_threadsafe, f"raft-{self.node_id.key}"
         thread = self._thread = StoreThread(name, self.store, lambda error: soon(self._store_failed, error))
         try:
@@ -129,6 +131,7 @@ class RaftConsensus:
             thread.shutdown(wait=False)
             raise
         finally:
+            self._start_ended.set()
             if self._is_stopped:  # which also explains any other error
                 raise NotLeader(f"{self.node_id} was stopped while it started")
         self._driver = Driver(
@@ -154,6 +157,7 @@ class RaftConsensus:
         Callers that still wait get ProposalLost or NotLeader. Cancelling this call does not interrupt the stop.
         """
         self._is_stopped = True
+        self._start_ended.set()
         if self._driver is not None:
             await self._driver.stop()
         elif self._thread is not None:
@@ -282,6 +286,19 @@ class RaftConsensus:
         """Call back with the reason when this node leaves consensus because its store or state machine has failed."""
         self._observers.on_failed.append(callback)
 
+    async def while_leading(self, work: Callable[[int], Awaitable[object]]) -> None:
+        """Run `work(term)` each time that this node becomes the leader, until consensus stops or fails.
+
+        A call begins once this node has applied all that earlier leaders have committed. It is cancelled when the node
+        ceases to lead, and has ended before the next call begins. A call that returns is not repeated in its term.
+
+        A node may learn late that another one leads. So pass the term, which grows with each leader, as a fencing token
+        to whatever `work` changes. Raises what `work` raises.
+        """
+        await self._start_ended.wait()
+        if (driver := self._driver) is not None:
+            await LeaderWork(work, driver.core, driver.changes, driver.replica.until, lambda: driver.is_running).run()
+
     def tell(self, note: Callable[[str], None]) -> None:
         """Pass `note` a description of each change of role, leader, term or members, at once. It must not block."""
         self._observers.note = note
@@ -322,7 +339,7 @@ class RaftConsensus:
         Raises:
             MachineMissing: a member lacks the machine, or this version of it.
             ProposalLost: the outcome is unknown, so the command may have been applied.
-            NotLeader: the cluster has no leader, or this node cannot reach it.
+            NotLeader: the cluster has no leader, this node cannot reach it, or this node was removed.
             ProposalDropped: the command was not added to the log, for example under overload. Try again later.
             SessionForgotten: the cluster no longer remembers this client.
             StoreFailed: this node's disk has failed. A node that has failed for another reason raises its `failure`.
@@ -376,7 +393,7 @@ class RaftConsensus:
     async def transfer_leadership(self, target: NodeId | None = None, *, timeout: Duration = 10.0) -> NodeId:
         """Hand the leadership to a voter, by default the most up-to-date one, and return the new leader (thesis 3.10).
 
-        Raises NotLeader, TransferFailed.
+        Only a voter that answers is chosen. Raises NotLeader, TransferFailed.
         """
         timeout = seconds_of(timeout, "timeout")
         return await Operations(self._running()).transfer(target, _deadline(timeout))
@@ -408,13 +425,25 @@ class RaftConsensus:
         timeout = seconds_of(timeout, "timeout")
         await Operations(self._running()).move(node_id, address, _deadline(timeout))
 
-    async def remove_node(self, node_id: NodeId, *, timeout: Duration = 60.0) -> None:
-        """Remove a member, on the leader; it may be the leader itself. Raises NotLeader, ChangeRefused."""
+    async def remove_node(self, node_id: NodeId, *, timeout: Duration = 60.0, force: bool = False) -> None:
+        """Remove a member, on the leader; it may be the leader itself.
+
+        Args:
+            force: remove a voter even if no majority of the remaining voters answers. The cluster then stops until
+                enough of them return.
+
+        Raises:
+            NotLeader: this node does not lead.
+            ChangeRefused: the node is no member, or the cluster would lose its majority.
+        """
         timeout = seconds_of(timeout, "timeout")
-        await Operations(self._running()).remove(node_id, _deadline(timeout))
+        await Operations(self._running()).remove(node_id, _deadline(timeout), force=force)
 
     async def take_snapshot(self) -> SnapshotMeta | None:
-        """Store a snapshot if anything is new, and drop the log before it. Return the latest snapshot, or None."""
+        """Store a snapshot if anything is new, and drop the log before it. Return the latest snapshot, or None.
+
+        The log stays whole if the transport carries no snapshots.
+        """
         return await self._running().take_snapshot()
 
     @asynccontextmanager

@@ -1,4 +1,4 @@
-"""Reports changes of leader and term, to users' callbacks and to waiting tasks.
+"""Reports changes of leader and term: to users' callbacks, to the work that they give a leader, and to waiting tasks.
 
 Callbacks run in order, one after the other, and never delay consensus.
 """
@@ -9,7 +9,8 @@ import asyncio
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, cast
 
 from orbit_lite.background import create_task
 from orbit_lite.errors import OrbitError
@@ -18,7 +19,7 @@ from orbit_lite.raft.core.messages import Configuration, Role
 from orbit_lite.raft.core.node import RaftCore
 from orbit_lite.raft.metrics import RaftMetrics
 
-__all__ = ["Changes", "Observers"]
+__all__ = ["Changes", "LeaderWork", "Observers"]
 
 _log = logging.getLogger("orbit_lite.raft")
 
@@ -26,6 +27,8 @@ _log = logging.getLogger("orbit_lite.raft")
 _MOST_WAITING = 1024
 #: Seconds between two log lines about faults of peers.
 _FAULT_PAUSE = 10.0
+#: Seconds after which the log names a running callback that others wait for.
+_SLOW_CALLBACK = 2.0
 
 
 class Observers:
@@ -40,6 +43,7 @@ class Observers:
         self.note: Callable[[str], None] = lambda _: None
         self._waiting = asyncio.Queue[tuple[Sequence[Callable[[Any], Awaitable[None] | None]], object]](_MOST_WAITING)
         self._task: asyncio.Task[None] | None = None
+        self._watch: asyncio.TimerHandle | None = None  # while a callback is awaited
 
     def start(self) -> None:
         """Start the task that runs the callbacks."""
@@ -74,10 +78,13 @@ class Observers:
     async def _run(self) -> None:
         while True:
             callbacks, value = await self._waiting.get()
-            for callback in tuple(callbacks):
+            remaining = list(callbacks)
+            while remaining:
+                callback = remaining.pop(0)
                 try:
                     pending = callback(value)
                     if inspect.isawaitable(pending):
+                        self._watch_callback(callback, has_successor=bool(remaining))
                         await pending
                 except asyncio.CancelledError:
                     if (task := asyncio.current_task()) is not None and task.cancelling():
@@ -85,6 +92,22 @@ class Observers:
                     _log.warning("callback %r awaited something that was cancelled", callback)
                 except Exception:  # noqa: BLE001  # the user's own
                     _log.exception("callback %r failed", callback)
+                finally:
+                    if self._watch is not None:
+                        self._watch.cancel()
+
+    def _watch_callback(self, callback: object, *, has_successor: bool) -> None:
+        """Name a callback in the log, once, if it runs for long while other callbacks wait."""
+        loop = asyncio.get_running_loop()
+
+        def check() -> None:
+            if has_successor or not self._waiting.empty():
+                advice = "give a leader's long work to `while_leading`, and other long work to a task"
+                _log.warning("callback %r holds up the callbacks after it: %s", callback, advice)
+            else:
+                self._watch = loop.call_later(_SLOW_CALLBACK, check)
+
+        self._watch = loop.call_later(_SLOW_CALLBACK, check)
 
 
 class Changes:
@@ -99,6 +122,8 @@ class Changes:
         self._changed: asyncio.Future[None] | None = None
         self._fault: str | None = None  # the latest that was logged
         self._next_fault = float("-inf")
+        #: Called with each `signal`, before any task runs.
+        self.listeners: list[Callable[[], None]] = []
 
     def look(self, failure: OrbitError | None) -> None:
         """Report what has changed since the last call. failure: the node has left consensus, and so knows no leader."""
@@ -134,16 +159,73 @@ class Changes:
             _log.error("node %s: %s", self._core.node_id, fault)
 
     def signal(self) -> None:
-        """Wake the tasks in `wait`."""
+        """Call the listeners, and wake the tasks in `wait`."""
+        for listener in self.listeners:
+            listener()
         changed, self._changed = self._changed, None
         if changed is not None and not changed.done():
             changed.set_result(None)
 
-    async def wait(self, limit: float) -> None:
-        """Wait until something changes, at most `limit` seconds."""
+    async def wait(self, limit: float | None) -> None:
+        """Wait until something changes, at most `limit` seconds; None for no limit."""
         if self._changed is None:
             self._changed = asyncio.get_running_loop().create_future()
         await asyncio.wait([self._changed], timeout=limit)
+
+
+@dataclass(eq=False, repr=False)
+class LeaderWork:
+    """Runs a user's function once in each term that this node leads; see `RaftConsensus.while_leading`."""
+
+    work: Callable[[int], Awaitable[object]]
+    core: RaftCore
+    changes: Changes
+    until_applied: Callable[[int], Awaitable[None]]  # see `Replica.until`
+    is_running: Callable[[], bool]
+
+    async def run(self) -> None:
+        """Return when consensus has ended. Raises what `work` raises."""
+        served_term = 0
+        while self.is_running():
+            leadership = self.core.leadership
+            if leadership is None or self.core.term == served_term:
+                await self.changes.wait(None)
+            else:
+                served_term = self.core.term
+                await self._serve(served_term, leadership.first_index)
+
+    def _leads(self, term: int) -> bool:
+        return self.is_running() and self.core.role is Role.LEADER and self.core.term == term
+
+    async def _serve(self, term: int, first_index: int) -> None:
+        """Run the work of one term, and return when it has ended."""
+        is_deposed = False
+
+        async def call() -> None:
+            # This also makes the term durable, so that no restart can hand it out again.
+            await self.until_applied(first_index)
+            if self._leads(term):
+                await self.work(term)
+
+        def cancel_if_deposed() -> None:
+            nonlocal is_deposed
+            if not is_deposed and not self._leads(term):
+                is_deposed = True
+                task.cancel()
+
+        caller = cast("asyncio.Task[Any]", asyncio.current_task())
+        earlier_cancellations = caller.cancelling()
+        task = create_task(call(), name=f"work of the leader in term {term}")
+        self.changes.listeners.append(cancel_if_deposed)
+        try:
+            await task  # cancelling the caller cancels the task, too, and waits for it
+        except asyncio.CancelledError:
+            if not is_deposed:
+                raise
+        finally:
+            self.changes.listeners.remove(cancel_if_deposed)
+        if caller.cancelling() > earlier_cancellations:
+            raise asyncio.CancelledError
 
 
 def _standing(core: RaftCore, leader: NodeId | None) -> str:

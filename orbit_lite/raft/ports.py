@@ -209,7 +209,11 @@ class LogStore(Protocol):
 
 @runtime_checkable
 class RaftTransport(Protocol):
-    """Sends Raft's two RPCs to other nodes. Every method raises OrbitError when there is no answer."""
+    """Sends Raft's two RPCs to other nodes, which pass them to `RaftConsensus.handle`.
+
+    Every method must raise OrbitError or OSError when there is no answer in time. A transport that is not also a
+    `LiteRaftTransport` carries no snapshots, so the nodes keep their whole logs.
+    """
 
     async def send_vote_request(self, target: NodeId, request: VoteRequest) -> VoteResponse: ...
 
@@ -253,7 +257,7 @@ class LiteRaftTransport(RaftTransport, Protocol):
     """Sends the RPCs that only nodes of this library have.
 
     A peer that does not know an RPC answers UNIMPLEMENTED (OrbitError.code). With a plain RaftTransport, consensus
-    works without pre-vote, snapshots, transfer and forwarding.
+    works without pre-vote, transfer and forwarding, and never cuts the log.
     """
 
     async def send_pre_vote(self, target: NodeId, request: PreVoteRequest) -> PreVoteResponse: ...

@@ -8,7 +8,7 @@ from numbers import Integral
 from typing import TypeVar
 
 from orbit_lite.errors import Executed, OrbitError, ParseError, quote
-from orbit_lite.model import LiteCommand, LiteKind
+from orbit_lite.model import LiteCommand, LiteKind, NodeId
 from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped, ProposalLost, SessionForgotten
 from orbit_lite.raft.core.messages import Role
 from orbit_lite.raft.driver import Driver
@@ -58,6 +58,7 @@ class Requests:
         self._driver = driver
         self._core = driver.core
         self._was_retried_unsure = False  # whether `propose` has repeated a command that may have been applied
+        self._unconfirmed: ProposalDropped | None = None  # why the latest check of a machine's first command failed
 
     async def pause(self, deadline: float) -> bool:
         """Wait before a retry. Return False at once when no time is left for one."""
@@ -74,6 +75,47 @@ class Requests:
             if isinstance(error, OrbitError):
                 raise
             raise NotLeader(otherwise, leader=self._core.leader) from error
+
+    # ------------------------------------------------------------ why no leader can be asked
+
+    def check_not_removed(self) -> None:
+        """Raise NotLeader if this node was removed from the cluster."""
+        if self._driver.is_running and self._driver.peers.is_removed():
+            raise NotLeader(f"{self._core.node_id} was removed from the cluster: ask a member", retryable=False)
+
+    async def _may_retry(self, deadline: float) -> bool:
+        """Wait before a refused request is repeated. Return False if that cannot help, or no time is left."""
+        driver = self._driver
+        if not driver.is_running:
+            return False
+        if self._core.leader is None:
+            # With a leader, a node that was added again may only be replaying its earlier removal.
+            is_hopeless = driver.peers.is_removed()
+        else:
+            is_hopeless = self._core.role is not Role.LEADER and not driver.exchange.is_lite
+        return not is_hopeless and await self.pause(deadline)
+
+    def _leader_to_ask(self) -> NodeId:
+        """Return the leader of a node that does not lead. Raises NotLeader with the reason if it cannot be asked."""
+        core = self._core
+        if core.leader is None:
+            raise NotLeader(f"{core.node_id} knows no leader to ask{self._why_no_leader()}")
+        if not self._driver.exchange.is_lite:
+            raise NotLeader(
+                f"{core.node_id} does not lead, and its transport cannot forward commands or reads, since it is no "
+                f"LiteRaftTransport: ask the leader, {core.leader}",
+                leader=core.leader,
+            )
+        return core.leader
+
+    def _why_no_leader(self) -> str:
+        """Return the end of a sentence that names the voters which this node waits for; empty if there are none."""
+        core, errors = self._core, self._driver.peer_errors
+        if not core.is_member(core.node_id):
+            return "; it is no member: it was not added yet, or was removed"
+        awaited = sorted(core.configuration.voters - core.supporters - {core.node_id})
+        names = [f"{voter} ({errors[voter].message})" if voter in errors else str(voter) for voter in awaited]
+        return f"; an election waits for {', '.join(names)}" if names else ""
 
     # ------------------------------------------------------------ proposals
 
@@ -94,9 +136,13 @@ class Requests:
                 is_unsure = is_unsure or not is_refused
                 again = error.retryable and (is_refused or (command.client and isinstance(error, ProposalLost)))
                 again = again and not isinstance(error, MachineMissing)  # an upgrade takes longer than a timeout
-                if not again or not driver.is_running or not await self.pause(deadline):
+                if not again or not await self._may_retry(deadline):
+                    if is_unsure and driver.peers.is_removed():
+                        removed = f"{self._core.node_id} was removed from the cluster"
+                        raise ProposalLost(f"the command may have been applied, and {removed}") from error
                     if is_unsure and is_refused:
                         raise ProposalLost(f"an earlier attempt may have been made; the last one: {error}") from error
+                    self.check_not_removed()
                     raise
                 self._was_retried_unsure = is_unsure
 
@@ -124,19 +170,33 @@ class Requests:
                     raise ProposalDropped(f"state machine {kind!r} was not introduced in time: {error}") from error
 
     async def _check_kind(self, kind: str, deadline: float) -> None:
-        if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
-            await self.read(deadline)  # a node that joins or lags does not know all members yet
-        late = f"not all members said in time whether they have state machine {kind!r}"
+        """Return once all members are known to have a machine. The errors name the member that is waited for."""
+        peers = self._driver.peers
         is_optional = kind in self._driver.replica.machines._optional
-        await self._in_time(self._driver.peers.check_kind(kind, is_optional), deadline, late)
+        if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
+            try:
+                await self.read(deadline)  # a node that joins or lags does not know all members yet
+            except NotLeader:
+                if self._unconfirmed is None or self._core.leader is None:
+                    raise
+                raise self._unconfirmed from None  # this retry has only run out of time
+        try:
+            await self._in_time(peers.check_kind(kind, is_optional), deadline, "")
+        except ProposalDropped as error:
+            self._unconfirmed = error
+            raise
+        except NotLeader as error:
+            self._driver.check()
+            member = peers.surveyed.get(kind, "a member")
+            late = f"{member} did not say in time whether it has state machine {kind!r}"
+            raise self._unconfirmed or NotLeader(late, leader=self._core.leader) from error
 
     def _submit(self, command: LiteCommand) -> Proposal:
         """Append the command, or send it to the leader."""
-        driver, leader = self._driver, self._core.leader
+        driver = self._driver
         if self._core.role is Role.LEADER:
             return driver.place(Proposal(), *driver.append([command]))
-        if leader is None or not driver.exchange.is_lite:
-            raise NotLeader(f"{self._core.node_id} does not lead, and knows no leader to ask", leader=leader)
+        leader = self._leader_to_ask()
         is_batch = command.kind in driver.replica.machines.batched
         proposal = driver.exchange.forward(leader, command, at_once=is_batch)
         if is_batch:
@@ -174,7 +234,8 @@ class Requests:
                 index = await self._read_index(deadline)
                 break
             except OrbitError:
-                if not self._driver.is_running or not await self.pause(deadline):
+                if not await self._may_retry(deadline):
+                    self.check_not_removed()
                     raise
         replica = self._driver.replica
         if index > replica.machines.index:
@@ -190,10 +251,8 @@ class Requests:
             if core.role is Role.LEADER:
                 core.read(asked, driver.now())
                 driver.wake()
-            elif core.leader is None or not driver.exchange.is_lite:
-                raise NotLeader(f"{core.node_id} knows no leader to ask", leader=core.leader)
             else:
-                driver.exchange.read_index(core.leader, core.term, asked)
+                driver.exchange.read_index(self._leader_to_ask(), core.term, asked)
             index = await self._in_time(asked, deadline, "no leader was confirmed in time")
         finally:
             asked.cancel()  # if nobody waits for it any more

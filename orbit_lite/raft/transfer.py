@@ -220,6 +220,11 @@ class StateFetcher:
         """Yield the other members, the leader last: it has the most to do. Raises StoreCorrupt if there is none."""
         core = self._core
         peers = [member.node_id for member in core.configuration.members if member.node_id != core.node_id]
+        if self._transport is None and peers:
+            raise StoreCorrupt(
+                f"state machine {name!r} has lost entries up to {last}, and only a LiteRaftTransport can fetch its "
+                "state. Remove this node from the cluster, then add it again with an empty store"
+            )
         if self._transport is None or not peers:
             raise StoreCorrupt(
                 f"state machine {name!r} has lost entries up to {last}: its file is missing, damaged or too old, the "

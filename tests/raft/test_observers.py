@@ -10,6 +10,7 @@ import pytest
 
 from orbit_lite.model import NodeId
 from orbit_lite.raft.observers import Observers
+from orbit_lite.testing.clock import run
 
 A, B = NodeId("a"), NodeId("b")
 
@@ -122,3 +123,27 @@ async def test_events_without_callbacks_take_no_room(observers: Observers) -> No
     observers.on_term_changed.append(heard.append)
     await settle()
     assert not heard
+
+
+def test_the_log_names_a_slow_callback_once_it_holds_up_another(caplog: pytest.LogCaptureFixture) -> None:
+    async def do_slow_work(leader: NodeId) -> None:
+        await asyncio.sleep(100)
+
+    async def scenario() -> None:
+        observers, lost = Observers(), []
+        observers.start()
+        observers.on_leader_elected.append(do_slow_work)
+        observers.on_leader_lost.append(lost.append)
+        observers.leader_elected(A)
+        await asyncio.sleep(50)
+        assert not caplog.records
+        observers.leader_lost(A)
+        await asyncio.sleep(5)
+        assert "do_slow_work" in caplog.text
+        assert not lost
+        await asyncio.sleep(100)
+        assert lost == [A]
+        assert len(caplog.records) == 1
+        await observers.close()
+
+    run(scenario())

@@ -181,7 +181,7 @@ def remove(*, member: str, force: bool, node: Remote, as_json: bool) -> None:
     node_id = NodeId.parse(member)
     if not force:
         run(keep_majority(node, removed=node_id))
-    ask(node, lambda its: its.raft.remove(node_id), leader=True)
+    ask(node, lambda its: its.raft.remove(node_id, force=force), leader=True)
     print_result({"removed": str(node_id)}, f"{node_id} is no member any more", as_json=as_json)
 
 

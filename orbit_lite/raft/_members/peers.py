@@ -46,6 +46,9 @@ class Peers:
         self._search: asyncio.Task[None] | None = None
         self._meetings: dict[NodeId, asyncio.Task[OrbitError | None]] = {}
         self._surveys: dict[str, asyncio.Task[OrbitError | None]] = {}  # by kind, for the current members
+        self._was_member = self.core.is_member(self._node_id)
+        #: By kind, the member whose answer `check_kind` waits for, or has last waited for.
+        self.surveyed: dict[str, NodeId] = {}
 
     # ------------------------------------------------------------ addresses
 
@@ -60,6 +63,7 @@ class Peers:
         if configuration is before:
             return
         self._surveys.clear()
+        self._was_member = self._was_member or self.core.is_member(self._node_id)
         leader = self.core.leader
         if leader is not None and leader not in self.store.peers() and (store := self._vouching.store_of(leader)):
             # `admit` has checked it. `meet` would ask at the leader's address, and fail for good if that changes first.
@@ -120,6 +124,25 @@ class Peers:
         self.ask_around()
         raise refusal
 
+    def is_removed(self) -> bool:
+        """Return whether this node was a member, and its own log or a peer says that it is none any more."""
+        core = self.core
+        if not self._was_member:
+            return False
+        if not core.is_member(self._node_id):
+            return True
+        if self._asking is None:
+            return False
+        # A node that was away during its removal never gets that entry.
+        for member in core.configuration.members:
+            said = self._asking.heard_from(member.node_id)
+            if said is None or said.position is None or not said.members:
+                continue
+            term, index = said.position
+            if term >= core.log.last_term and index > core.last_index and str(self._node_id) not in said.members:
+                return True
+        return False
+
     def ask_around(self) -> None:
         """Ask who is in the cluster, unless this was done recently."""
         if self._vouching.begin(asyncio.get_running_loop().time()):
@@ -160,6 +183,7 @@ class Peers:
         for member in self.core.configuration.members:
             if (node_id := member.node_id) == self._node_id:
                 continue
+            self.surveyed[kind] = node_id
             try:
                 said = await self._asking.ask_who(node_id)
             except OrbitError as error:

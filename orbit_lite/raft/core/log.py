@@ -76,7 +76,8 @@ class RaftLog:
         if entries and entries[0].index > covered + 1:
             raise StoreCorrupt(f"the log begins at {entries[0].index}, and the snapshot before it ends at {covered}")
         self._configurations: list[tuple[int, Configuration]] = []
-        if snapshot is not None:
+        is_whole = bool(entries) and entries[0].index == 1  # then a follower can get all of it, without the snapshot
+        if snapshot is not None and not is_whole:
             self._reset(snapshot.index, snapshot.term)
             if entries and entries[0].index <= snapshot.index:
                 self._reset(entries[0].index, entries[0].term)

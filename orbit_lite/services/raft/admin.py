@@ -177,7 +177,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
 
     async def remove_node(self, remove_node_request: lite.RemoveNodeRequest) -> lite.RemoveNodeResponse:
         node_id = NodeId.parse(remove_node_request.node_id)
-        await self._as_leader(self._consensus.remove_node, node_id)
+        await self._as_leader(self._consensus.remove_node, node_id, force=not remove_node_request.keep_majority)
         if self._removed is not None:
             await self._removed(node_id)
         return lite.RemoveNodeResponse()
@@ -235,9 +235,10 @@ class RaftAdminClient:
         """Make a learner a voter, as soon as it has caught up."""
         await self._stub.promote_node(lite.PromoteNodeRequest(node_id=str(node_id)), timeout=timeout)
 
-    async def remove(self, node_id: NodeId, *, timeout: float | None = None) -> None:
-        """Remove a member."""
-        await self._stub.remove_node(lite.RemoveNodeRequest(node_id=str(node_id)), timeout=timeout)
+    async def remove(self, node_id: NodeId, *, timeout: float | None = None, force: bool = False) -> None:
+        """Remove a member; see `RaftConsensus.remove_node`."""
+        request = lite.RemoveNodeRequest(node_id=str(node_id), keep_majority=not force)
+        await self._stub.remove_node(request, timeout=timeout)
 
     async def _erase(self, *, timeout: float | None = None) -> tuple[int, int, str]:
         """Like `snapshot`, and also return why deleted data may still be in the node's files, or ""."""

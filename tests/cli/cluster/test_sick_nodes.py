@@ -15,20 +15,21 @@ import pytest
 
 from orbit_lite._admin import rounds
 from orbit_lite.model import NodeId
+from orbit_lite.raft._members.majority import why_needed
 from tests import needs
 
 Orbit = Callable[..., Any]
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_a_change_is_refused_exactly_if_it_ends_a_majority(is_removed: bool) -> None:
+def test_a_change_is_refused_exactly_if_it_leaves_no_majority(is_removed: bool) -> None:
     for count in range(3, 8):
         voters = {NodeId(f"n{number}") for number in range(count)}
         leaving = NodeId("n0")
         for missing in (set(some) for size in range(count) for some in combinations(voters, size)):
             left = voters - {leaving} if is_removed else voters
-            ends = 2 * len(voters - missing) > count and 2 * len(voters - missing - {leaving}) <= len(left)
-            assert rounds.takes_majority(voters, missing, leaving, is_removed=is_removed) == ends
+            ends = 2 * len(voters - missing - {leaving}) <= len(left)
+            assert bool(why_needed(leaving, voters, dict.fromkeys(missing, "is down"), is_removed=is_removed)) == ends
 
 
 @pytest.mark.slow

@@ -3195,6 +3195,10 @@ class PromoteNodeResponse(_orbit.Message):
 @_orbit.message('orbit.lite.RemoveNodeRequest')
 class RemoveNodeRequest(_orbit.Message):
     node_id: str = _orbit.field(1, 'string')
+    keep_majority: bool = _orbit.field(2, 'bool')
+    """Refuse if no majority of the remaining voters answers. Commands before release 0.7.0 check that themselves, and
+    send the same request with and without --force.
+    """
 
 
 @_orbit.message('orbit.lite.RemoveNodeResponse')
