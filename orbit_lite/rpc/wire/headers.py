@@ -357,6 +357,15 @@ def _read_response(block: HeaderBlock) -> Metadata:
     return Metadata.decode(block.fields)
 
 
+def is_error_page(head: HeaderBlock) -> bool:
+    """Return whether the headers of a response fail the call, whatever follows them, as a proxy's page does."""
+    try:
+        read_response(head)
+    except OrbitError:
+        return read_outcome(head).status is not OK
+    return False
+
+
 def encoding_of(block: HeaderBlock) -> str:
     """Return the grpc-encoding of a request's or response's headers."""
     return dict(block.fields).get("grpc-encoding", IDENTITY)
@@ -378,7 +387,7 @@ def _read_outcome(block: HeaderBlock) -> Outcome:
     fields = dict(reversed(block.fields))
     metadata = Metadata.decode(block.fields)
     text = fields.get("grpc-status")
-    if text is None:
+    if text is None or (text == "0" and not fields.get(":status", "200").startswith("2")):  # an HTTP error is never OK
         if ":status" in fields:
             try:
                 read_response(block)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from tests.rpc.conftest import Pair
 
 REQUEST: Headers = ((":method", "POST"), (":scheme", "http"), (":path", "/s/M"))
-HEAD: Headers = ((":status", "200"),)
+HEAD: Headers = ((":status", "200"), ("content-type", "application/grpc"))
 
 MakePair = Callable[..., Awaitable["Pair"]]
 Give = Callable[[asyncio.BufferedProtocol, bytes], None]

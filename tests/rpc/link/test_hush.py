@@ -88,7 +88,7 @@ async def test_a_window_reopens_only_when_the_server_has_used_it_up(pair: Any, w
     size = 1 << 16
     joined, stream = await leaving(pair, http2=replace(Http2Config(), **{window: size}))  # type: ignore[arg-type]
     (theirs,) = joined.accepted
-    theirs.send_headers(((":status", "200"),))
+    theirs.send_headers(((":status", "200"), ("content-type", "application/grpc")))
     for piece in (size - 1, 1):
         assert not joined.to_server.written
         await theirs.send_data(bytes(piece))

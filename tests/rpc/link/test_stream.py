@@ -21,7 +21,7 @@ REQUEST: Headers = (
     (":scheme", "http"),
     (":path", "/s/M"),
 )
-HEAD: Headers = ((":status", "200"),)
+HEAD: Headers = ((":status", "200"), ("content-type", "application/grpc"))
 TRAILERS: Headers = (("grpc-status", "0"),)
 WINDOW = 1 << 20
 
