@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from dataclasses import replace
 
@@ -11,6 +12,11 @@ from orbit_lite.rpc.tls import TlsLike, tls_credentials
 from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
 
 __all__ = ["Credentials"]
+
+log = logging.getLogger("orbit_lite.rpc")
+
+#: Most addresses that a pool remembers having warned about. Then it begins anew.
+_MOST_WARNED = 10_000
 
 
 class Credentials:
@@ -29,6 +35,7 @@ class Credentials:
         self.metadata = as_metadata(metadata)
         self.tls = tls_credentials(ssl)
         self._is_given = ssl is not None
+        self._warned: set[Endpoint] = set()
         self.proxy = proxy
         self._proxy = proxy_of(proxy, os.environ)
 
@@ -37,12 +44,26 @@ class Credentials:
         return self._proxy if self._proxy is not None and self._proxy.is_for(endpoint) else None
 
     def endpoint(self, text: str) -> Endpoint:
-        """Parse an address. Cluster credentials force TLS, whatever the scheme. Raises ParseError."""
-        endpoint = Endpoint.parse(text)
-        return replace(endpoint, tls=True) if self.tls.is_required else endpoint
+        """Parse an address for a pool, which does not encrypt `HOST:PORT`, but warns once. Raises ParseError."""
+        endpoint = self._parse(text)
+        if self._lacks_scheme(text, endpoint) and endpoint not in self._warned:
+            if len(self._warned) >= _MOST_WARNED:
+                self._warned.clear()
+            self._warned.add(endpoint)
+            advice = "begin the address with https://, or with http:// if you want plain text"
+            log.warning("calls to %s are not encrypted, although the pool has `ssl`: %s", text, advice)
+        return endpoint
 
     def member(self, text: str) -> Endpoint:
         """Parse an address of the one service for which the credentials were given. `HOST:PORT` has TLS then, too."""
-        endpoint = self.endpoint(text)
-        is_bare = "://" not in text and endpoint.path is None
-        return replace(endpoint, tls=True) if is_bare and self._is_given else endpoint
+        endpoint = self._parse(text)
+        return replace(endpoint, tls=True) if self._lacks_scheme(text, endpoint) else endpoint
+
+    def _parse(self, text: str) -> Endpoint:
+        """Parse an address. Cluster credentials force TLS, whatever the scheme."""
+        endpoint = Endpoint.parse(text)
+        return replace(endpoint, tls=True) if self.tls.is_required else endpoint
+
+    def _lacks_scheme(self, text: str, endpoint: Endpoint) -> bool:
+        """Return whether the user has given `ssl`, but an address that does not say whether to use it."""
+        return self._is_given and not endpoint.tls and endpoint.path is None and "://" not in text

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import ssl
 from typing import Any
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 
-from orbit_lite.rpc import Cardinality, Channel, ConnectionPool, MetadataError, current_call
+from orbit_lite.rpc import BalancedChannel, Cardinality, Channel, ConnectionPool, MetadataError, current_call
 
 PATH = "/test.Echo/Call"
 
@@ -38,3 +39,19 @@ async def test_metadata_that_is_given_once_goes_with_every_call(serve: Any, kind
 def test_metadata_that_cannot_be_sent_is_refused_at_once() -> None:
     with pytest.raises(MetadataError, match="Upper"):
         ConnectionPool(metadata={"Upper": "x"})
+
+
+async def test_a_pool_with_ssl_warns_once_for_each_address_without_a_scheme(caplog: pytest.LogCaptureFixture) -> None:
+    async with ConnectionPool(ssl=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)) as pool, ConnectionPool() as plain:
+        for address in ("http://127.0.0.1:1", "https://127.0.0.1:1", "unix:/a"):
+            pool.channel(address)
+        plain.channel("127.0.0.1:1")
+        BalancedChannel("127.0.0.1:1", pool=pool)  # it encrypts such an address
+        assert caplog.messages == []
+        for _ in range(2):
+            assert not pool.channel("127.0.0.1:1").endpoint.tls
+            assert not pool.reserve("127.0.0.1:2").endpoint.tls
+    assert [text.partition(",")[0] for text in caplog.messages] == [
+        "calls to 127.0.0.1:1 are not encrypted",
+        "calls to 127.0.0.1:2 are not encrypted",
+    ]
