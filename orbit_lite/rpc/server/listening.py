@@ -7,13 +7,14 @@ import contextlib
 import logging
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any
 
 from orbit_lite._runtime.host import resolve_if_threadless
 from orbit_lite._system.listening import MAX_ACCEPTED, ThreadListener, create_server, set_backlog
 from orbit_lite._system.processes import most_files
+from orbit_lite._system.sockets import is_port_taken
 from orbit_lite.errors import IoError
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.link.secure import Handshakes, SecureTransport
@@ -26,6 +27,10 @@ __all__ = ["Listeners", "most_files"]
 _WAITING = 1024
 #: Seconds to wait for the last connections when closing.
 _CLOSE_GRACE = 1.0
+#: How many free ports are tried until one is free at all addresses of a host.
+_PORT_ATTEMPTS = 20
+
+_Listener = asyncio.Server | ThreadListener
 
 
 class _Refused(asyncio.Protocol):
@@ -44,12 +49,28 @@ def _accept(make: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
         return _Refused()
 
 
+async def _listen_on_one_port(listen: Callable[[int | None], Awaitable[_Listener]], port: int | None) -> _Listener:
+    """Listen on the same port at all addresses of a host. For port 0, asyncio takes another port at each address."""
+    for _ in range(_PORT_ATTEMPTS):
+        listener = await listen(port)
+        ports = {bound.getsockname()[1] for bound in listener.sockets}
+        if len(ports) <= 1:
+            return listener
+        listener.close()
+        try:
+            return await listen(ports.pop())
+        except OSError as error:
+            if not is_port_taken(error):
+                raise
+    raise OSError("no port is free at all of its addresses")
+
+
 class Listeners:
     """The addresses of one server. handshake_timeout: seconds for a TLS handshake. max_handshakes: most at once."""
 
     def __init__(self, handshake_timeout: float, max_handshakes: int) -> None:
         self.handshakes = Handshakes(handshake_timeout, max_handshakes)
-        self._open: list[asyncio.Server | ThreadListener] = []
+        self._open: list[_Listener] = []
         self._paths: list[str] = []
         self._names: dict[object, list[Any]] = {}  # by listener; a forked child cannot ask the sockets
         self._own: list[Any] = []  # the sockets that the program has not given
@@ -99,7 +120,7 @@ class Listeners:
         """
         loop = asyncio.get_running_loop()
         backlog = _WAITING if backlog is None else backlog
-        listener: asyncio.Server | ThreadListener
+        listener: _Listener
         if ssl is not None:
             make = partial(
                 SecureTransport, tls_credentials(ssl), make, handshakes=self.handshakes, make_plain=make_plain
@@ -114,7 +135,8 @@ class Listeners:
                 listener = await create_server(accept, sock=sock, backlog=backlog)
             else:
                 hosts = resolve_if_threadless(host) or host
-                listener = await create_server(accept, hosts, port, backlog=backlog, reuse_port=reuse_port, **binding)
+                listen = partial(create_server, accept, hosts, backlog=backlog, reuse_port=reuse_port, **binding)
+                listener = await _listen_on_one_port(listen, port)
         except OSError as error:
             where = path or f"{host or '*'}:{port}"
             raise IoError(f"cannot listen on {where}: {error.strerror or error}") from error

@@ -8,6 +8,8 @@ import sys
 
 import pytest
 
+from orbit_lite._system.listening import create_server
+from orbit_lite.rpc import Channel, Server
 from orbit_lite.rpc.server.listening import Listeners, most_files
 from tests import needs
 
@@ -45,3 +47,27 @@ def test_the_number_of_files_is_the_processes_own(monkeypatch: pytest.MonkeyPatc
     assert most_files() in {resource.getrlimit(resource.RLIMIT_NOFILE)[0], None}
     monkeypatch.setattr(resource, "getrlimit", lambda _: (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
     assert most_files() is None
+
+
+@pytest.mark.parametrize("is_first_taken", [False, True])
+async def test_a_free_port_is_the_same_for_ipv4_and_ipv6(is_first_taken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("loopback has no IPv6")
+    rivals: list[socket.socket] = []
+
+    async def create_after_rival(make, hosts, port, **options):
+        if port and is_first_taken and not rivals:
+            rivals.append(socket.create_server(("127.0.0.1", port)))
+        return await create_server(make, hosts, port, **options)
+
+    monkeypatch.setattr("orbit_lite.rpc.server.listening.create_server", create_after_rival)
+    async with Server([]) as server:
+        await server.start(port=0, flags=0)  # without AI_PASSIVE, no host means both loopback addresses
+        for rival in rivals:
+            rival.close()
+        assert set(server.addresses) == {f"127.0.0.1:{server.port}", f"[::1]:{server.port}"}
+        for host in ("127.0.0.1", "::1"):
+            async with Channel(host, server.port) as channel:
+                await channel.connect()
