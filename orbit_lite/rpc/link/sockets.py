@@ -115,25 +115,32 @@ def tune(connection: socket.socket | None, settings: ConnectionSettings) -> None
     if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
         return
     forgive_resets(raw_socket(connection))
-    with suppress(OSError):  # macOS refuses options once the peer has reset the connection, which the first read tells
-        _set_options(connection, settings)
-
-
-def _set_options(connection: socket.socket, settings: ConnectionSettings) -> None:
     # asyncio sets TCP_NODELAY on connections that it opens, but not always on sockets that it was given.
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    _set_option(connection, socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     timeout = settings.keep_alive_timeout
     idle = 0 if settings.tcp_keepalive is None else max(1, round(settings.tcp_keepalive))
     interval = max(idle, math.ceil(timeout / 4))  # systems give up after 8 to 10 probes, which must outlast a loss
-    if settings.client and settings.keep_alive_interval is not None and USER_TIMEOUT_OPTION is not None:
+    if settings.client and settings.keep_alive_interval is not None:
         # Linux then gives up a peer that acknowledges nothing, instead of resending for a quarter of an hour (gRFC
         # A18). This time also replaces the count of probes (tcp(7)), and there it includes the idle time before them.
         limit = recovery_time(timeout, pause=max(timeout, idle))
-        connection.setsockopt(socket.IPPROTO_TCP, USER_TIMEOUT_OPTION, round(limit * 1000))
-        interval = 1
-    if not idle:
-        return
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, seconds in ((PROBE_IDLE_OPTION, idle), (PROBE_INTERVAL_OPTION, interval)):
-        if option is not None:  # a system that lacks it uses its own time
-            connection.setsockopt(socket.IPPROTO_TCP, option, seconds)
+        if _set_option(connection, socket.IPPROTO_TCP, USER_TIMEOUT_OPTION, round(limit * 1000)):
+            interval = 1
+    if idle:
+        _set_option(connection, socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        _set_option(connection, socket.IPPROTO_TCP, PROBE_IDLE_OPTION, idle)
+        _set_option(connection, socket.IPPROTO_TCP, PROBE_INTERVAL_OPTION, interval)
+
+
+def _set_option(connection: socket.socket, level: int, option: int | None, value: int) -> bool:
+    """Set an option, and return whether the system has it and takes it. Otherwise the system's default applies.
+
+    A sandbox may refuse single options. macOS refuses all once the peer has reset the connection.
+    """
+    if option is None:
+        return False
+    try:
+        connection.setsockopt(level, option, value)
+    except OSError:
+        return False
+    return True
