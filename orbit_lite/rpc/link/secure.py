@@ -271,7 +271,8 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._socket.abort()
 
     def is_closing(self) -> bool:
-        return self._is_closing
+        # The socket closes as soon as a write fails, and `connection_lost` follows only in a later turn of the loop.
+        return self._is_closing or (self._socket is not None and self._socket.is_closing())
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         if self._socket is not None:

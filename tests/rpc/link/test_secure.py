@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import logging
+import socket
 import ssl
 from typing import Any
 
@@ -10,7 +12,7 @@ import pytest
 from betterproto.lib.google.protobuf import StringValue
 
 from orbit_lite.errors import ConnectError
-from orbit_lite.rpc import Channel, Server
+from orbit_lite.rpc import Cardinality, Channel, Server
 from orbit_lite.rpc.tls import FixedCredentials
 
 pytestmark = pytest.mark.quick
@@ -126,3 +128,33 @@ async def test_what_is_no_record_ends_the_connection(server: Server, authority: 
     async with Channel("localhost", port, ssl=for_client(authority.issue())) as channel:
         await channel.connect()
         assert channel.is_connected, "only that connection ends"
+
+
+async def test_a_client_that_leaves_a_stream_causes_no_log_line(
+    serve: Any, authority: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    may_leave, has_ended = asyncio.Event(), asyncio.Event()
+
+    async def feed(stream: Any) -> None:
+        try:
+            await stream.send_message(StringValue())
+            await may_leave.wait()
+            (connection,) = channel.dialer.connections
+            # The client leaves while the handler runs, so a write is the first to notice.
+            connection.outbox.transport.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+            while True:
+                await stream.send_message(StringValue())
+        finally:
+            has_ended.set()
+
+    server = (await serve(feed, Cardinality.UNARY_STREAM)).server
+    await server.start("localhost", 0, ssl=for_server(authority.issue()))
+    async with (
+        Channel.from_url(address(server), ssl=for_client(authority.issue())) as channel,
+        channel.request(PATH, Cardinality.UNARY_STREAM, StringValue, StringValue) as call,
+    ):
+        await call.send_message(StringValue())
+        await call.recv_message()
+        may_leave.set()
+        await has_ended.wait()
+    assert [record.getMessage() for record in caplog.records if record.levelno >= logging.INFO] == []
