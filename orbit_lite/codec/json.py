@@ -30,8 +30,10 @@ def to_json(message: betterproto.Message, *, defaults: bool = False, types: Type
     """
     # Encode and decode first: this drops empty values that reads have stored, and gives all values the right types.
     writer = Writer(defaults, types)
+    cls = message.__class__  # the detail of an error only stands in for a message of this class
     try:
-        return writer.message(writer.read(type(message), encode(message), "$"), "$", MAX_DEPTH)
+        data = encode(message) if type(message) is cls else bytes(message)
+        return writer.message(writer.read(cls, data, "$"), "$", MAX_DEPTH)
     except RecursionError as error:
         raise JsonError("$", "nested too deeply for what is left of the stack") from error
 

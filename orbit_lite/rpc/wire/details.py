@@ -39,6 +39,9 @@ class StatusDetail:
         """The message's full name."""
         return self.type_url.rpartition("/")[2]
 
+    def __bytes__(self) -> bytes:
+        return self.value
+
 
 class _Decoded(StatusDetail):
     """A detail that also has the attributes of its message, equals it, and passes `isinstance` for its class."""

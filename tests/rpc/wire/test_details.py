@@ -5,11 +5,13 @@ from __future__ import annotations
 import importlib
 
 import pytest
+from betterproto.lib.google.protobuf import SourceContext, StringValue
 from hypothesis import given
 from hypothesis import strategies as st
 
+from orbit_lite.codec.json import to_json
 from orbit_lite.errors import SerializationError, Status
-from orbit_lite.rpc.wire.details import StatusDetail, decode_details, encode_details
+from orbit_lite.rpc.wire.details import StatusDetail, decode_details, decoded, encode_details
 
 details = st.lists(st.builds(StatusDetail, st.text(max_size=20), st.binary(max_size=20)), max_size=4)
 
@@ -63,3 +65,12 @@ def test_a_message_that_cannot_be_written_is_refused() -> None:
 def test_what_is_no_message_is_refused() -> None:
     with pytest.raises(SerializationError, match="status detail of type str"):
         encode_details(Status.ABORTED, "", ["text"])
+
+
+@pytest.mark.parametrize(("message", "json"), [(StringValue("late"), "late"), (SourceContext("a"), {"fileName": "a"})])
+def test_a_received_detail_gives_the_json_and_the_bytes_of_its_message(message, json) -> None:
+    (undecoded,) = received = decode_details(encode_details(Status.ABORTED, "", [message]))
+    (detail,) = decoded(received, type(message))
+    assert to_json(detail) == json
+    assert detail.to_json() == message.to_json()
+    assert bytes(detail) == bytes(undecoded) == bytes(message)
