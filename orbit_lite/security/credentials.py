@@ -121,6 +121,8 @@ class ClusterCredentials:
 
     def for_server(self) -> ssl.SSLContext:
         """Return the context for the next connection that a server accepts. Raises ConfigurationError without files."""
+        if self.files.certificate is None:
+            raise ConfigurationError("a server needs a certificate and its key, and these credentials have only roots")
         return self._now().server
 
     def for_client(self) -> ssl.SSLContext:

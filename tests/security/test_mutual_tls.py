@@ -129,3 +129,8 @@ async def test_a_node_refuses_a_certificate_for_servers_since_it_calls_other_nod
     security = SecurityConfig(certificate=for_servers.certificate, key=for_servers.key, roots=for_servers.roots)
     with pytest.raises(ConfigurationError, match="certificate purpose"):
         await OrbitNode(port=0, security=security).start()
+
+
+def test_a_server_with_only_roots_says_what_it_lacks(authority):
+    with pytest.raises(ConfigurationError, match="needs a certificate"):
+        ClusterCredentials(CredentialFiles(roots=authority.roots), "shop").for_server()
