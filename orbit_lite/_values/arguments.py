@@ -1,13 +1,13 @@
-"""Arguments and results as JSON values, and as the JSON text in which they travel and wait.
+"""Parses and writes the JSON text in which the arguments and results of calls are sent, queued and saved.
 
-The text of arguments is an array. Orbit-RS's client puts each argument into an object `{"value": …, "type_name":
-"dynamic"}`; others write bare values. We read both. We wrap a bare value that itself looks like such an object, so the
-receiver always reads what was sent. We also wrap a value that has notes, such as a time zone: its `type_name` holds
-them, which other receivers ignore.
+The text of arguments is an array. Orbit-RS's client wraps each argument in an object `{"value": …, "type_name":
+"dynamic"}`; other clients write bare values. We read both forms. We wrap a bare value that itself looks like a wrapper,
+so the receiver always reads what was sent. We also wrap a value that has notes (details that JSON lacks, such as a time
+zone). The wrapper's `type_name` carries the notes, and other receivers ignore it.
 
-Saved arguments have names; see `_actors.calls.parameters`. They are a note of the first value that applies to no path,
-so releases up to 0.4.0 read the values by position. If there are keywords, which have no position, the note has `null`
-for its paths. Those releases refuse that.
+Saved arguments have names; see `_actors.calls.parameters`. The names are stored as a note of the first value, with an
+empty list of paths, so releases up to 0.4.0 ignore them and read the values by position. If there are keyword
+arguments, which have no position, the note has `null` for its paths. Those releases then refuse the arguments.
 """
 
 from __future__ import annotations
@@ -40,10 +40,10 @@ __all__ = [
 _WRAPPER = frozenset({"value", "type_name"})
 _TYPE_NAME = "dynamic"
 _NOTES = "dynamic;notes="
-#: The same for a number, whose notes release 0.2.0 would refuse.
+#: The prefix of a number's notes. It differs from `_NOTES`, because release 0.2.0 would refuse notes on a number.
 _NUMBER_NOTES = f"number;{_NOTES}"
 
-#: Begins the notes of a first value that has the names.
+#: How the notes of the first value begin, if they carry the arguments' names.
 _NAMES = '[[{"names":'
 #: Matches the `type_name` of such a value, up to the end of the names' note.
 _NAMES_IN_TEXT = r'"type_name":"(?:number;)?dynamic;notes=\[\[\{\\"names\\":\[[^]]{1,4096}\]\},(?:\[\]|null)\]'
@@ -64,7 +64,7 @@ _VALUE_SIZE, _LIST_SIZE, _OBJECT_SIZE = 48, 64, 232
 
 
 class NamedArguments(list[Json]):
-    """The values of arguments that have names."""
+    """A list of argument values that also carries the arguments' names."""
 
     __slots__ = ("names",)
 
@@ -72,12 +72,16 @@ class NamedArguments(list[Json]):
 
 
 def names_of(args: Sequence[Json]) -> Names:
-    """Return the names of what `parse_arguments` has returned; empty if it has none."""
+    """Return the names of arguments that `parse_arguments` has returned, or an empty tuple if they have no names."""
     return args.names if type(args) is NamedArguments else ()
 
 
 def read_names(names: object, count: int) -> Names:
-    """Return the names of so many arguments, from their JSON form. Raises SerializationError."""
+    """Validate a JSON list of argument names, and return it as a tuple.
+
+    Raises:
+        SerializationError: `names` is not a list of at least `count` strings.
+    """
     if type(names) is not list or len(names) < count or set(map(type, names)) != {str}:
         raise SerializationError("the names of the arguments do not fit their values")
     return tuple(names)
@@ -100,7 +104,13 @@ def parse_arguments(text: JsonText) -> list[Json]:
 
 
 def unwrap_arguments(values: list[Json]) -> list[Json]:
-    """Return the arguments without their wrappers. It changes the parsed array. Raises SerializationError."""
+    """Replace each `{"value": …, "type_name": …}` wrapper in a parsed array by its value, and return the arguments.
+
+    The array is changed in place.
+
+    Raises:
+        SerializationError: The notes or names in a wrapper do not fit the values.
+    """
     names = None
     for position, value in enumerate(values):
         if type(value) is dict and _is_wrapper(value):
@@ -127,7 +137,7 @@ def _unwrap(wrapper: dict[str, Any]) -> tuple[Any, object]:
 
 
 def parsed_size(text: JsonText) -> int:
-    """Return the most bytes that the values of this text take once it is parsed.
+    """Return an upper bound on the bytes of memory that this JSON text takes once it is parsed.
 
     Text such as `[[],[],…` takes more than twenty times its own size.
     """
@@ -149,9 +159,13 @@ def parse_result(text: JsonText, *, peer: str | None = None, method: str | None 
 
 
 def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
-    """Return the text of an invocation request's arguments. wrapped: write every value as Orbit-RS does.
+    """Return the arguments of an invocation request as JSON text.
 
-    Raises SerializationError when an argument is not a JSON value; the message says which.
+    Args:
+        wrapped: Whether to put every value into a `{"value": …, "type_name": …}` object, as Orbit-RS does.
+
+    Raises:
+        SerializationError: An argument is not a JSON value. The message says which argument.
     """
     texts = _simple_texts(args)
     if texts is not None:
@@ -162,7 +176,7 @@ def render_arguments(args: Sequence[Json], *, wrapped: bool = False) -> str:
 
 
 def render_named(args: Sequence[Json], names: Names) -> str:
-    """Like `render_arguments`, with the arguments' names if they have any."""
+    """Return arguments as JSON text that also records their names, if there are any. See `render_arguments`."""
     if not names or not args:
         return render_arguments(args)
     texts = _simple_texts(args)
@@ -173,7 +187,7 @@ def render_named(args: Sequence[Json], names: Names) -> str:
 
 
 def size_without_names(text: str) -> int:
-    """Return the bytes of saved arguments that count towards a limit. The names, which we have added, do not."""
+    """Return the size in bytes of saved arguments, without the names that we added: those count towards no limit."""
     names = re.search(_NAMES_IN_TEXT, text)
     added = 0 if names is None else len(names[0].encode()) + len('{"value":,]"}')
     return len(text.encode()) - added
@@ -206,7 +220,10 @@ def _render(args: Sequence[Json], names: Names, wrapped: bool) -> str:
 
 
 def with_stamps(args: Sequence[Json], stamps: Sequence[str], names: Names = ()) -> str:
-    """Return the text of arguments with their stamps as notes. An empty stamp removes one."""
+    """Return arguments as JSON text, each with its stamp (which classes wrote it) attached as a note.
+
+    An empty stamp removes the stamp that the argument has.
+    """
     values = list(args)
     for position, (arg, stamp) in enumerate(zip(args, stamps, strict=False)):
         if not isinstance(arg, bool | None) and (stamp or "stamp" in note_of(arg)):
@@ -216,9 +233,11 @@ def with_stamps(args: Sequence[Json], stamps: Sequence[str], names: Names = ()) 
 
 
 def split_stamps(text: str) -> tuple[str, list[str]]:
-    """Return the text of saved arguments as people and programs see it, and their stamps if they have any.
+    """Split the text of saved arguments into the text that users see, and the arguments' stamps.
 
-    The text has no names, but ends with an object of the keywords if there are any.
+    Returns:
+        The text, and a list with a stamp for each argument. The list is empty if no argument has a stamp. The text has
+        no argument names, but it ends with an object of the keyword arguments if there are any.
     """
     args = parse_arguments(text) if _NOTES in text else []
     stamps = [note_of(arg).get("stamp", "") for arg in args]
@@ -232,9 +251,13 @@ def split_stamps(text: str) -> tuple[str, list[str]]:
 
 
 def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
-    """Return the arguments in the form that a queued local call holds: immutable values, or else their text.
+    """Capture the arguments of a queued local call, so that the caller can no longer change them.
 
-    Raises SerializationError when an argument is not a JSON value; the message says which.
+    Returns:
+        A tuple of the values if all are immutable, or else their JSON text.
+
+    Raises:
+        SerializationError: An argument is not a JSON value. The message says which argument.
     """
     for position, arg in enumerate(args, 1):
         if (type(arg) is int and _LOW < arg < _HIGH) or (type(arg) is str and arg.isascii()):
@@ -246,9 +269,10 @@ def hold_arguments(args: Sequence[Json]) -> tuple[Json, ...] | str:
 
 
 def render_json(value: object, name: str) -> str:
-    """Return the text of a value.
+    """Return a value as JSON text.
 
-    Raises SerializationError when it is not a JSON value; the message begins with `name`.
+    Raises:
+        SerializationError: The value is not a JSON value. The message begins with `name`.
     """
     if type(value) is int and _LOW < value < _HIGH:
         return repr(value)
@@ -257,7 +281,10 @@ def render_json(value: object, name: str) -> str:
 
 
 def _simple_texts(values: Sequence[object]) -> list[str] | None:
-    """Return the texts of values if all are of the simplest kinds; None: `json_copy` has to check them."""
+    """Return the JSON text of each value, if all are small integers, ASCII strings, booleans or None.
+
+    Otherwise return None: `json_copy` has to check the values.
+    """
     texts = []
     for value in values:
         if type(value) is int and _LOW < value < _HIGH:

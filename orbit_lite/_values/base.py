@@ -1,4 +1,4 @@
-"""What all converters share."""
+"""The types and error helpers that all converters between Python values and JSON share."""
 
 from __future__ import annotations
 
@@ -15,14 +15,18 @@ from typing import Any, NamedTuple
 from orbit_lite._values.plain import Misfit, name_of, shown
 from orbit_lite.errors import SerializationError, quote
 
-#: How often a class may contain itself, and a JSON value another.
+#: The deepest nesting of recursive classes, and of JSON values.
 DEEPEST = 200
 #: Frames of Python's stack that writing a deep value must leave free, since it may be read from a deeper call.
 _SPARE_FRAMES = 120
 
 
 class Use(Enum):
-    """What a value is converted for. A state has all kinds of notes, an argument some, a result none."""
+    """What a value is converted for.
+
+    The use decides which notes (details that JSON lacks, such as a time zone) are kept. A state keeps all kinds of
+    notes, an argument some, and a result none.
+    """
 
     ARGUMENT = "argument"
     RESULT = "result"
@@ -33,7 +37,13 @@ ARGUMENT, RESULT, STATE = Use
 
 
 class Gap(NamedTuple):
-    """How an object differs from its class. unknown: fields that only it has. missing: those that take defaults."""
+    """How the fields of a JSON object differ from the fields of the class that has read it.
+
+    Attributes:
+        cls: The name of the class.
+        unknown: The fields that the object has and the class does not know.
+        missing: The fields that the object lacks, and that took their defaults.
+    """
 
     cls: str
     unknown: tuple[str, ...]
@@ -41,21 +51,26 @@ class Gap(NamedTuple):
 
 
 class Run:
-    """The conversion of one value.
+    """The options and findings of one conversion of a value to or from JSON. Every converter receives it.
 
-    is_verbatim: objects get the fields that were written, even if their constructor changes them. is_forced: even if
-    it refuses them.
-    unknown: by the `id` of an object of a state, that object and the fields that its class does not know. seen: those
-    of them that were written.
-    has_notes: the JSON may have notes. has_generated: reading has used a default that differs from run to run.
-
-    stamp: that of a saved value (`changes.stamps`); None if it only travels. gaps: of the objects that were read.
-    doubts: what may have been misread. state, upgraded: the JSON of a state, and that which has had its own upgrades.
-    as_saved: once an upgrade has run, the objects from before by their `id`, each with its text.
-    is_checking: reading refuses what violates a constraint, unless it is among the `violations`; else it adds to them.
-    is_read_back: the value is read only to see whether it comes back.
-    is_new: it is a caller's JSON that is about to be saved, so no change of its class excuses a misfit.
-    keeps_notes: it is the result of a step, which has time zones and bounds as an argument has them.
+    Attributes:
+        is_verbatim: Objects get exactly the fields that were written, even if their constructor changes them.
+        is_forced: Objects get those fields even if their constructor refuses them.
+        unknown: For each object of a state, by its `id`: the object, and the fields that its class does not know.
+        seen: The ids in `unknown` whose objects this run has written.
+        has_notes: The JSON may have notes, which keep details such as a time zone.
+        has_generated: Reading has used a default that differs from one run of the program to the next.
+        stamp: The stamp of a saved value (see `changes.stamps`), or None if the value is only sent.
+        gaps: How the objects that were read differ from their classes.
+        doubts: Descriptions of what may have been misread.
+        state: The JSON of the state that is being read.
+        upgraded: The JSON object that has already had its own upgrades.
+        as_saved: Once an upgrade has run: the JSON objects from before it, by their `id`, each with its text.
+        is_checking: Reading refuses a value that violates a constraint, unless it is among the `violations`.
+            Otherwise reading accepts the value and adds it to the `violations`.
+        is_read_back: The value is read only to check that it comes back equal.
+        is_new: The value is a caller's JSON that is about to be saved, so no change of its class excuses a misfit.
+        keeps_notes: The value is the result of a step, which keeps time zones and deque bounds as an argument does.
     """
 
     stamp: str | None = None
@@ -93,7 +108,10 @@ class Run:
         return self.is_saved and not self.is_new
 
     def loss(self) -> str:
-        """Return how an object has lost a field while another took its default, as after a rename; empty: none has."""
+        """Describe an object that lost a field while another field took its default, as happens after a rename.
+
+        Return an empty string if no such object was read.
+        """
         for cls, unknown, missing in self.gaps:
             if unknown and missing:
                 lost, advice = quote(", ".join(unknown), 80), "add an upgrade, or keep the old field in the class"
@@ -101,7 +119,12 @@ class Run:
         return ""
 
     def descend(self) -> None:
-        """Count a level of nesting; follow with `depth -= 1`. Raises Misfit."""
+        """Count one more level of nesting. The caller must do `depth -= 1` when it leaves the level.
+
+        Raises:
+            Misfit: The value is nested too deeply.
+            RecursionError: Too little of Python's stack is left.
+        """
         self.depth += 1
         if self.depth > DEEPEST:
             raise Misfit(f"is nested more than {DEEPEST} levels deep, or within itself")
@@ -115,7 +138,14 @@ Load = Callable[[Any, Run], Any]
 
 
 class Trial(NamedTuple):
-    """One way to read a JSON value, in a run of its own."""
+    """A tentative reading of a JSON value. It uses a copy of the `Run`, so a caller can compare several readings.
+
+    Attributes:
+        value: The JSON value.
+        run: The copy, with the findings of this reading.
+        made: The Python value, if the reading succeeded.
+        error: The error, if it failed.
+    """
 
     value: Any
     run: Run
@@ -124,7 +154,7 @@ class Trial(NamedTuple):
 
     @classmethod
     def of(cls, load: Load, value: Any, run: Run) -> Trial:
-        """Read the value, but only once: trials within trials would take exponential time."""
+        """Try to read the value with `load`. The outcome is cached: nested trials would take exponential time."""
         if (key := (load, id(value))) not in run.trials:
             own = copy(run)
             own.unknown, own.gaps, own.doubts, own.violations = {}, [], (), run.violations
@@ -136,16 +166,16 @@ class Trial(NamedTuple):
 
     @property
     def strays(self) -> float:
-        """How many fields its classes do not know; infinite if it has failed."""
+        """The number of fields in the value that its classes do not know; infinite if the reading failed."""
         return math.inf if self.error else sum(len(gap.unknown) for gap in self.run.gaps)
 
     @property
     def distance(self) -> float:
-        """The same, plus the fields that took defaults."""
+        """How badly the value fits: the number of unknown fields plus the number of fields that took defaults."""
         return self.strays + sum(len(gap.missing) for gap in self.run.gaps)
 
     def accept(self, run: Run) -> Any:
-        """Return or raise as if that run had read the value."""
+        """Adopt this reading: add its findings to `run` and return its value, or raise its error."""
         if self.error:
             raise copy(self.error) from self.error.__cause__  # callers add their places to it
         run.unknown |= self.run.unknown
@@ -157,10 +187,14 @@ class Trial(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Converter:
-    """Writes the values of one annotation as JSON, and reads them. Both functions raise Misfit.
+    """Writes the values of one annotation as JSON, and reads them back.
 
-    cls: the class of the values that it reads, if they have one. as_is: types whose values both functions return
-    unchanged, so that callers can skip them. is_text: the JSON is always text.
+    Attributes:
+        dump: Converts a value to JSON. Raises Misfit.
+        load: Converts JSON to a value. Raises Misfit.
+        cls: The class of the values that `load` returns, if they all have one class.
+        as_is: The types whose values both functions return unchanged, so that callers can skip the call.
+        is_text: Whether the JSON is always a string.
     """
 
     dump: Callable[[Any, Run], Any]
@@ -171,12 +205,16 @@ class Converter:
 
 
 def misfit(annotation: object, value: object) -> Misfit:
-    """Return the error for a value of another type."""
+    """Return the error for a value whose type does not match the annotation."""
     return Misfit(f"must be {name_of(annotation)}, not {shown(value)}")
 
 
 def placed(error: Exception, place: str) -> Misfit:
-    """Convert an error in a part to an error of the whole value. place: the part's path."""
+    """Turn an error in a part of a value into a Misfit that says where the part is.
+
+    Args:
+        place: The part's path, such as `.price` or `[3]`. It is put before the path that the error already has.
+    """
     if not isinstance(error, Misfit):
         cause, problem = error, f"is refused: {str(error) or type(error).__name__}"
         error = Misfit("is nested too deeply" if isinstance(cause, RecursionError) else problem)
@@ -186,6 +224,10 @@ def placed(error: Exception, place: str) -> Misfit:
 
 
 def refused(name: str, error: Exception) -> SerializationError:
-    """Return the error for users. name: that of the whole value."""
+    """Turn a failed conversion into the SerializationError that users see.
+
+    Args:
+        name: What the message calls the whole value, such as "the result".
+    """
     problem = placed(error, "")
     return SerializationError(f"{name}{quote(problem.place, 200)} {quote(str(problem), 400)}")

@@ -1,4 +1,4 @@
-"""Makes the converter of an annotation."""
+"""Builds the converter that writes the values of an annotation as JSON and reads them back."""
 
 from __future__ import annotations
 
@@ -28,17 +28,19 @@ from orbit_lite._values.unions import of_union, tag_of
 from orbit_lite.errors import ConfigurationError
 
 _Default = Callable[[], Any] | None
-#: Characters of a stamp for the types of fields, outermost first.
+#: The most characters that a stamp spends on the types of fields. The outermost fields come first.
 _LONGEST_STAMP = 500
 
 
 @dataclass(frozen=True, slots=True)
 class Conversion:
-    """How the values of an annotation are written and read.
+    """The functions that write the values of a whole annotation as JSON and read them, also after a class has changed.
 
-    has_hooks: reading runs the user's code, such as a validator. Only then may a value that was written not come back.
-    stamp: returns what to save beside a value. owners: the upgrades of each class in it. is_exact: `plain_of` knows all
-    that a value must satisfy.
+    Attributes:
+        has_hooks: Reading runs the user's code, such as a validator. Only then can a written value fail to come back.
+        stamp: Returns the stamp to save beside a value, which records the classes that wrote it.
+        owners: The upgrade functions of each class in the annotation.
+        is_exact: Whether the check from `plain_of` covers everything that a value must satisfy.
     """
 
     dump: Callable[[Any, Run], Any]
@@ -50,9 +52,14 @@ class Conversion:
 
 
 def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "value") -> Conversion:
-    """Return the conversion. Raises ConfigurationError for an annotation whose values JSON cannot carry.
+    """Build the functions that convert the values of an annotation to JSON and back.
 
-    kind: items and states count their own upgrades, and a state joins no union. So their stamps leave that out.
+    Args:
+        kind: Where the values are saved. States and the items of collections count their own upgrades, and a state
+            never becomes a member of a union. So their stamps leave those facts out.
+
+    Raises:
+        ConfigurationError: JSON cannot carry the annotation's values.
     """
     builder, annotation = Builder(), prepared(annotation)
     try:
@@ -92,7 +99,10 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         return may_have_tag or any(any(table.values()) for table in owners)
 
     def load(value: Any, run: Run) -> Any:
-        """Most values were written by today's classes. Only the others pay for the converters that adapt them."""
+        """Read a value with the fast converter, and fall back to the converter that adapts values of earlier classes.
+
+        Most values were written by today's classes, so they never pay for the fallback.
+        """
         try:
             if is_unchanged(run):
                 made = load_unchanged(value, run)
@@ -114,10 +124,17 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
 
 
 class Builder:
-    """Makes the converters of an annotation's parts. is_adapting: they also read what earlier classes wrote.
+    """Walks through an annotation, builds a converter for each of its parts, and collects facts about them.
 
-    has_hooks, owners, is_exact: see Conversion. field: the one that is being built. words: for a stamp, with
-    their depth. tagged: those of them whose values carry a tag. is_mixed: a union also has members without one.
+    Attributes:
+        is_adapting: The converters also read values that earlier versions of the classes wrote.
+        has_hooks: Reading runs the user's code, such as a validator.
+        owners: The upgrade functions of each class that was found.
+        is_exact: The check from `plain_of` covers everything that a value must satisfy.
+        field: The name of the field whose converter is being built.
+        words: The digests of fields and their types that make up a stamp, each with its depth.
+        tagged: The words whose values carry a union's tag in their JSON.
+        is_mixed: Some union has members with a tag and members without.
     """
 
     def __init__(self, *, is_adapting: bool = False) -> None:
@@ -131,7 +148,14 @@ class Builder:
         self._named: list[tuple[Any, list[Converter]]] = []
 
     def build(self, annotation: Any, default: _Default = None) -> Converter:
-        """Return the converter. default: makes the default of the field. Raises ConfigurationError."""
+        """Return the converter of an annotation.
+
+        Args:
+            default: The factory of the field's default, if there is one.
+
+        Raises:
+            ConfigurationError: JSON cannot carry the annotation's values.
+        """
         annotation = _unwrapped(annotation)
         origin = get_origin(annotation) or annotation
         if found := constraints_of(annotation):
@@ -152,7 +176,11 @@ class Builder:
 
     @contextmanager
     def inside(self, field: str, *, is_pydantic: bool = False) -> Iterator[None]:
-        """Build for this field. is_pydantic: pydantic converts the recursive aliases in it."""
+        """Make `field` the current field while the block builds its converter.
+
+        Args:
+            is_pydantic: The field belongs to a pydantic class, so pydantic converts the recursive aliases in it.
+        """
         before = self.field, self._depth, self._is_pydantic
         self.field, self._depth, self._is_pydantic = field, self._depth + 1, self._is_pydantic or is_pydantic
         try:
@@ -161,7 +189,11 @@ class Builder:
             self.field, self._depth, self._is_pydantic = before
 
     def member(self, owner: Any, name: str, otherwise: Any = Any, field: Field | None = None) -> Converter:
-        """Return the converter of a class's attribute. otherwise: its type if it has no annotation."""
+        """Return the converter of the attribute `name` of the class `owner`.
+
+        Args:
+            otherwise: The attribute's type if it has no annotation.
+        """
         hint = self._prepared(hint_of(owner, name, otherwise, include_extras=True), owner)
         with self.inside(f"{(get_origin(owner) or owner).__name__}.{name}"):
             return self.build(hint) if field is None else self.build(_with_default(hint, field), field.factory)
@@ -196,7 +228,7 @@ class Builder:
         return of_union(annotation, members, self.build, default, self.field if self.is_adapting else None)
 
     def _once(self, annotation: Any, origin: Any, make: Callable[[], Converter]) -> Converter:
-        """Return the converter of a class or alias, which may contain itself."""
+        """Return the converter of a class or alias that may contain itself. Call `make` only if none is known yet."""
         for known, found in reversed(self._named):
             if known == annotation or refers_to(annotation, known):
                 return found[0] if found else _recursive(found, origin if isinstance(origin, type) else None)
@@ -249,7 +281,7 @@ class Builder:
         return self.migrating(cls, {field.name: part for field, part in parts}, converter)
 
     def migrating(self, cls: type, parts: dict[str, Converter], converter: Converter) -> Converter:
-        """Return the converter of a pydantic class, with its aliases and before-validators for saved values."""
+        """Extend the converter of a pydantic class, so that its aliases and before-validators apply to saved values."""
         from orbit_lite._values.changes.models import Migration  # noqa: PLC0415  # only programs with pydantic load it
 
         migration = Migration(cls, parts)
@@ -295,20 +327,20 @@ class Builder:
 
 
 def _with_default(hint: Any, field: Field) -> Any:
-    """Let a literal include the field's default, as in `status: Literal["a", "b"] = None`."""
+    """Return the annotation, with the field's default added if it is a `Literal`: `status: Literal["a"] = None`."""
     is_literal = get_origin(hint) is Literal and type(field.default) in SCALARS
     return Literal[(*get_args(hint), field.default)] if is_literal else hint
 
 
 def _sample(default: _Default) -> Any:
-    """Return a default of the field; None if it has none, or one that depends on other fields."""
+    """Call a field's default factory and return its value; None if there is no factory, or it needs other fields."""
     with suppress(Exception):
         return None if default is None else default()
     return None
 
 
 def _unwrapped(annotation: Any) -> Any:
-    """Return the annotation without what only type checkers need."""
+    """Strip the wrappers that only type checkers need, such as `Final`, `NewType` and `TypeVar`, from an annotation."""
     if annotation is None:
         return NoneType
     if annotation is LiteralString:
@@ -326,7 +358,7 @@ def _unwrapped(annotation: Any) -> Any:
 
 
 def _is_alias(origin: Any) -> bool:
-    """Return whether a `type` statement has made it, or it is a name in quotes."""
+    """Return whether this is a type alias from a `type` statement, or a name in quotes."""
     return isinstance(origin, Named) or type(origin).__name__ == "TypeAliasType"
 
 
@@ -336,7 +368,10 @@ def _value_of(alias: Any) -> Any:
 
 
 def members_of(annotation: Any) -> Iterator[Any]:
-    """Yield the members of a union, or else the annotation itself, without aliases and what only type checkers need."""
+    """Yield the members of a union, or the annotation itself if it is no union.
+
+    Aliases are resolved, and wrappers such as `Annotated` and `Final` are removed.
+    """
     for member in _members(annotation, lambda alias: alias.value() if isinstance(alias, Named) else _value_of(alias)):
         yield get_args(member)[0] if constraints_of(member) else member
 

@@ -24,7 +24,11 @@ if TYPE_CHECKING:
 
 
 def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]], builder: Builder) -> Converter:
-    """Return the converter of a dataclass or of an attrs class. parts: its fields with their converters."""
+    """Return the converter of a dataclass or of an attrs class.
+
+    Args:
+        parts: The class's fields, each with its converter.
+    """
     fields = [field for field, _ in parts]
     known = {field.name for field in fields}
     dumps = [(field.name, converter.as_is, converter.dump) for field, converter in parts]
@@ -92,7 +96,7 @@ def of_class(annotation: Any, cls: type, parts: Sequence[tuple[Field, Converter]
 
 
 def _unvalidated(cls: Any, fields: Sequence[Field], given: Mapping[str, Any]) -> Any:
-    """Return an object of a pydantic dataclass, without the checks of its single fields."""
+    """Create an object of a pydantic dataclass without validating its fields. Checks of the whole object still run."""
     made = object.__new__(cls)
     for field in fields:
         if field.name in given:
@@ -123,16 +127,18 @@ def generated_fields(fields: Sequence[Field]) -> set[str]:
 
 
 def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
-    """Return the error for fields that a constructor has refused. pydantic says which one."""
+    """Turn a constructor's exception into a Misfit, which names the refused field if pydantic has reported it."""
     problems = problems_in(error)
     return _misfit_for(problems[0], fields) if problems else placed(error, "")
 
 
 def check_excused(error: Exception, cls: type, fields: Sequence[Field], loaded: Container[str], run: Run) -> None:
-    """Raise a constructor's refusal, unless the run is forced, or all are violations that a saved value may keep.
+    """Raise a Misfit for a constructor's exception, unless the exception is excused.
+
+    It is excused if the run is forced, or if it only lists violated constraints that a saved value may keep.
 
     Args:
-        loaded: see `new_problems`.
+        loaded: The names of the fields that the value has, and that fit their types.
     """
     problems = problems_in(error)
     remaining = new_problems(problems, cls, fields, loaded, run)
@@ -151,7 +157,10 @@ def _misfit_for(first: Mapping[str, Any], fields: Sequence[Field]) -> Misfit:
 
 
 def set_fields(made: object, fields: Sequence[Field], given: Mapping[str, Any], run: Run) -> None:
-    """Set the fields that the constructor does not take, and in a verbatim run those that it has changed."""
+    """Assign the loaded fields that the constructor does not take.
+
+    In a verbatim or forced run, also restore the fields that the constructor has changed.
+    """
     for field in fields:
         if field.name in given and (field.keyword is None or run.is_verbatim or run.is_forced):
             value, there = given[field.name], getattr(made, field.name, MISSING)
@@ -224,7 +233,10 @@ def of_typed_dict(annotation: Any, cls: Any, builder: Builder) -> Converter:
 
 
 def _is_required(cls: Any, name: str) -> bool:
-    """`__required_keys__` overlooks `Required` and `NotRequired` in annotations that are text."""
+    """Return whether a TypedDict requires this key.
+
+    `__required_keys__` alone overlooks `Required` and `NotRequired` in annotations that are strings.
+    """
     hint = hint_of(cls, name, include_extras=True)
     while (origin := get_origin(hint)) is Annotated or getattr(origin, "_name", "") == "ReadOnly":
         hint = get_args(hint)[0]
@@ -232,7 +244,7 @@ def _is_required(cls: Any, name: str) -> bool:
 
 
 def of_message(cls: type, codec: MessageCodec) -> Converter:
-    """Return the converter of a message, whose JSON its schema defines."""
+    """Return the converter of a message class, such as a protobuf message, whose schema defines its JSON."""
 
     def dump(value: Any, run: Run) -> Any:
         if not isinstance(value, cls):

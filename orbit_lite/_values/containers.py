@@ -47,10 +47,14 @@ _TEXT = frozenset({str})
 def of_array(
     annotation: Any, origin: type, usual: type, items: list[Converter], *, is_fixed: bool, like: Any
 ) -> Converter:
-    """Return the converter of a JSON array.
+    """Return the converter of a list, tuple, set or deque, which is written as a JSON array.
 
-    origin: the class that values must have. usual: the class that is read. items: the converter of all items, or of
-    each one if their number `is_fixed`. like: the field's default.
+    Args:
+        origin: The class that values must have.
+        usual: The class that reading creates.
+        items: The one converter of all items, or a converter for each position if `is_fixed`.
+        is_fixed: Whether the number of items is fixed, as in `tuple[int, str]`.
+        like: The field's default, which tells the bound of a deque.
     """
     as_is = frozenset() if is_fixed else items[0].as_is
     bound = like.maxlen if isinstance(like, deque) and usual is deque else None
@@ -108,7 +112,12 @@ def of_array(
 
 
 def of_map(annotation: Any, usual: type, keys: Converter, values: Converter, *, like: Any) -> Converter:
-    """Return the converter of a map. usual: the class that is read. like: the field's default."""
+    """Return the converter of a mapping, which is written as a JSON object.
+
+    Args:
+        usual: The class that reading creates.
+        like: The field's default, which tells the class and the factory of a map that was saved without a note.
+    """
     factories = _Factories(values, like.default_factory if type(like) is defaultdict else None)
     unnoted = type(like) if usual is dict and type(like) in MAPS else usual
     is_plain = unnoted is dict or usual in (OrderedDict, Counter)
@@ -171,7 +180,10 @@ def _place(key: object) -> str:
 
 
 def _dump_key(keys: Converter, key: Any, run: Run, note: dict[str, Any]) -> str:
-    """Return the JSON of a key as text, such as "5" for 5. A text stays bare unless it is the JSON of another key."""
+    """Return a map's key as the name of a JSON member, such as "5" for 5.
+
+    A string needs no extra quotes, unless it could be read as the JSON of another key.
+    """
     if keys is ANY:
         if not isinstance(key, str):
             raise Misfit("must have text as keys; for others annotate them, as in dict[int, str]")
@@ -198,7 +210,7 @@ def _load_key(keys: Converter, name: str, run: Run, note: dict[str, Any]) -> Any
 
 
 def _as_json(keys: Converter, text: str, notes: list[Any], run: Run) -> tuple[Any, ...]:
-    """Return the key whose JSON this text is, in a tuple that is empty if there is none."""
+    """Try to read a member's name as the JSON of a map's key. Return `(key,)`, or `()` if it is no such JSON."""
     try:
         parsed = parse_strictly(text)
     except ValueError:
@@ -213,7 +225,12 @@ def _as_json(keys: Converter, text: str, notes: list[Any], run: Run) -> tuple[An
 
 @dataclass(frozen=True, slots=True)
 class _Sample:
-    """A factory that reads the same JSON each time. written: that JSON, and its notes."""
+    """A defaultdict's factory that makes each value by loading the same saved JSON.
+
+    Attributes:
+        values: The converter of the defaultdict's values.
+        written: The JSON, and its notes.
+    """
 
     values: Converter
     written: list[Any]
@@ -228,13 +245,23 @@ class _Sample:
 
 @dataclass(frozen=True, slots=True)
 class _Factories:
-    """Describes the factories of defaultdicts, since a record holds no code. default: that of the field's default."""
+    """Saves a defaultdict's factory as a description, and finds the factory again, since a record holds no code.
+
+    Attributes:
+        values: The converter of the defaultdict's values.
+        default: The factory of the defaultdict that is the field's default.
+    """
 
     values: Converter
     default: Any
 
     def describe(self, factory: Any, run: Run) -> Any:
-        """Return None, "type" (the values' class), "default", or the value that the factory always makes."""
+        """Return the JSON that stands for a factory.
+
+        Returns:
+            None for no factory, "type" for the class of the values, and "default" for the factory of the field's
+            default. For any other factory, the value that it always makes, with that value's notes.
+        """
         if factory is None:
             return None
         if factory is self.values.cls:
@@ -256,7 +283,7 @@ class _Factories:
         return [written, detach(written)]
 
     def find(self, description: Any, run: Run) -> Any:
-        """Return the factory for a description."""
+        """Return the factory for a description that `describe` has made."""
         if run.use is not STATE:
             return self.values.cls
         if isinstance(description, list):
@@ -270,7 +297,7 @@ class _Factories:
 
 
 def _is_json(value: Any, levels: int) -> bool:
-    """Return whether the value is a dict or list of exact JSON types, with at most so many levels."""
+    """Return whether the value is a dict or list of exact JSON types, nested at most `levels` deep."""
     if type(value) is dict:
         if not _TEXT.issuperset(map(type, value)):
             return False

@@ -1,7 +1,8 @@
-"""Whether a default is plainly the same in every run of a program. Every other default is saved, which costs one write.
+"""Decides whether a field's default is certainly the same in every run of a program.
 
-What a function makes never counts as constant: it may read a clock, a setting or a file. Of
-`price: int = settings.PRICE` Python keeps only a number, so the source must show that a value is a literal.
+Every other default must be saved when it is first used, which costs one write. The result of a function never counts as
+constant: the function may read a clock, a setting or a file. For `price: int = settings.PRICE` Python keeps only a
+number, so we read the source to see whether a default is a literal.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _DECLARING = ("field", "ib", "Field", "PrivateAttr")
 
 
 def is_constant(value: Any) -> bool:
-    """Return whether a value is a literal, an empty container, or a tuple or record of those."""
+    """Return whether a value is a literal, an empty container, or a tuple or dataclass-like object of such values."""
     cls = type(value)
     if issubclass(cls, tuple | frozenset):
         return all(map(is_constant, value))
@@ -49,7 +50,11 @@ def has_constant_default(field: Field) -> bool:
 
 
 def makes_constant(factory: Any) -> bool:
-    """Return whether it is a builtin class, a message, or a class with constant defaults and no code of the user's."""
+    """Return whether a default factory always makes the same value.
+
+    That holds for a builtin class, a message class, and a class with constant defaults that runs none of the user's
+    code.
+    """
     if not isinstance(cls := get_origin(factory) or factory, type):
         return False
     if cls in _PLAIN or codec_of(cls) is not None:
@@ -59,7 +64,10 @@ def makes_constant(factory: Any) -> bool:
 
 @lru_cache(1024)
 def computed_fields(cls: type) -> frozenset[str]:
-    """Return the fields whose default is no literal in the source. Without the source, no value is a literal."""
+    """Return the names of the class's fields whose default is not a literal in the source.
+
+    If the source is not available, no default value counts as a literal.
+    """
 
     def is_literal(field: Field) -> bool:
         if field.default is MISSING:
@@ -89,7 +97,7 @@ def _assignments(module: Any) -> dict[tuple[str, str], list[ast.expr]]:
 
 
 def _makers(value: Any) -> Iterator[str]:
-    """Yield the names that a literal of this value may have, such as `Decimal` and `Color.RED`."""
+    """Yield the names that may appear where this value is written as a literal, such as `Decimal` and `Color.RED`."""
     cls: type = type(value)
     if not computed_fields(cls):
         yield f"{cls.__name__}.{value.name}" if isinstance(value, Enum) else cls.__name__
@@ -122,7 +130,7 @@ def _has_fields(cls: type) -> bool:
 
 
 def is_self_contained(factory: Any) -> bool:
-    """Return whether a defaultdict's factory can reach only plain data, so that one of its values can stand for it.
+    """Return whether a defaultdict's factory uses only plain data, so that a sample value can be saved in its place.
 
     A record holds no code, so a state with any other factory is refused.
     """

@@ -19,7 +19,13 @@ _LIBRARIES = ("attr", "collections", "dataclasses", "enum", "pydantic")
 
 
 class Field(NamedTuple):
-    """keyword: its name for the constructor; None: it is set afterwards. default, factory: MISSING and None if none."""
+    """A field of a dataclass, attrs class, named tuple or pydantic model.
+
+    Attributes:
+        keyword: The field's name in the constructor, or None if the field is set after construction.
+        default: The default value, or MISSING.
+        factory: The function that makes the default, or None.
+    """
 
     name: str
     keyword: str | None
@@ -28,26 +34,26 @@ class Field(NamedTuple):
 
     @property
     def is_required(self) -> bool:
-        """Whether the constructor needs it."""
+        """Whether the constructor requires a value for this field."""
         return self.keyword is not None and self.default is MISSING and self.factory is None
 
     def is_default(self, value: object) -> bool:
-        """Return whether the value is its `default`."""
+        """Return whether the value equals the field's default, and has the same type."""
         return type(value) is type(self.default) and value == self.default
 
 
 def is_model(cls: type) -> bool:
-    """Return whether it is a model of pydantic 2."""
+    """Return whether the class is a model of pydantic 2."""
     return hasattr(cls, "__pydantic_generic_metadata__")
 
 
 def is_record(cls: object) -> bool:
-    """Return whether it is a dataclass, an attrs class or a pydantic model."""
+    """Return whether `cls` is a dataclass, an attrs class or a pydantic model."""
     return isinstance(cls, type) and (dataclasses.is_dataclass(cls) or hasattr(cls, "__attrs_attrs__") or is_model(cls))
 
 
 def fields_of(cls: Any) -> list[Field]:
-    """Return the fields of a record or of a named tuple."""
+    """Return the fields of a dataclass, an attrs class, a pydantic model or a named tuple."""
     if is_model(cls):
         private = [_of_pydantic(name, None, info) for name, info in cls.__private_attributes__.items()]
         return [_of_pydantic(name, _alias(cls, name, info), info) for name, info in cls.model_fields.items()] + private
@@ -104,7 +110,7 @@ def hooks_of(cls: type) -> Iterator[Callable[..., Any]]:
 
 
 def users_function(member: Any) -> Callable[..., Any] | None:
-    """Return the function behind a member of a class, if the user has written it, and not Python or a library."""
+    """Return the function behind a class member if the user wrote it; None if Python or a library provides it."""
     function: Any = inspect.unwrap(getattr(member, "__func__", member))
     if not inspect.iscode(code := getattr(function, "__code__", None)):  # PyPy's built-ins have another kind
         return None
@@ -164,7 +170,7 @@ def substituted(hint: Any, arguments: dict[Any, Any]) -> Any:
 
 
 def with_arguments(hint: Any, args: list[Any]) -> Any:
-    """Return the annotation with these in its brackets."""
+    """Return a generic annotation with its type arguments replaced by `args`."""
     changed = tuple(args)
     if all(new is old for new, old in zip(changed, get_args(hint), strict=True)):
         return hint

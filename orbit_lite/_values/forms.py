@@ -1,6 +1,6 @@
-"""How arguments and results travel as JSON, by their annotations.
+"""Converts the arguments and results of calls to JSON and back, according to their annotations.
 
-Plain JSON values are only checked (`plain`). All others are converted (`build`).
+Values that are already plain JSON are only checked (`plain`). All other values are converted (`build`).
 """
 
 from __future__ import annotations
@@ -27,9 +27,13 @@ __all__ = ["Form", "form_of", "result_form"]
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """How the values of one annotation travel. plain: set if they are JSON as they are.
+    """Converts arguments and results with one annotation to JSON and back.
 
-    An argument is input: the constructors and validators of its classes have the last word. A result arrives as it was.
+    An argument counts as input, so the constructors and validators of its classes may change or refuse it. A result
+    arrives exactly as it was returned.
+
+    Attributes:
+        plain: The check for values that are JSON as they are, or None if the values need converting.
     """
 
     plain: Plain | None
@@ -41,7 +45,11 @@ class Form:
         return self.plain is not None and not self.plain.items
 
     def dump(self, value: object, name: str, *, is_argument: bool = False, keeps_notes: bool = False) -> Json:
-        """Return the value as JSON. Raises SerializationError, which begins with `name`, if it would not come back."""
+        """Return the value as JSON.
+
+        Raises:
+            SerializationError: The value would not be read back equal. The message begins with `name`.
+        """
         use, conversion = ARGUMENT if is_argument else RESULT, self.conversion
         run = Run(use)
         run.keeps_notes = keeps_notes
@@ -65,9 +73,14 @@ class Form:
     def load(
         self, value: Json, name: str, *, is_argument: bool = False, stamp: str | None = None, is_new: bool = False
     ) -> Any:
-        """Convert JSON to a value. Raises SerializationError, which begins with `name`.
+        """Convert JSON to a value.
 
-        stamp: that of a saved value, which is then refused if today's class would misread it. is_new: see `Run`.
+        Args:
+            stamp: The stamp of a saved value. With a stamp, the value is refused if today's class would misread it.
+            is_new: The JSON comes from a caller and is about to be saved, so no change of its class excuses a misfit.
+
+        Raises:
+            SerializationError: The JSON does not fit. The message begins with `name`.
         """
         try:
             if self.plain is not None:
@@ -89,11 +102,17 @@ class Form:
         return made
 
     def stamp(self) -> str:
-        """Return what to save beside a value that `dump` has written."""
+        """Return the stamp to save beside a value that `dump` has written. It records which classes wrote the value."""
         return "" if self.plain is not None else self.conversion.stamp()
 
     def stamp_input(self, value: Json, stamp: str = "", *, is_argument: bool = False) -> str:
-        """Return what to save beside JSON from a caller, who may have another class or none. stamp: the caller's."""
+        """Return the stamp to save beside JSON from a caller, who may have used another class or none.
+
+        JSON that does not fit today's class gets the stamp INPUT.
+
+        Args:
+            stamp: The stamp that the caller has sent, if any.
+        """
         try:
             self.load(value, "", is_argument=is_argument, stamp=stamp or self.conversion.stamp(), is_new=not stamp)
             if not (is_argument or self.conversion.is_exact):
@@ -104,13 +123,17 @@ class Form:
 
 
 def form_of(annotation: Any, module: str = "__main__") -> Form | None:
-    """Return how values of the annotation travel; None: every JSON value fits. module: where it was written.
+    """Return the `Form` that converts an annotation's values, or None if every JSON value fits the annotation.
 
-    Raises ConfigurationError for an annotation whose values JSON cannot carry.
+    Args:
+        module: The module in which the annotation was written.
+
+    Raises:
+        ConfigurationError: JSON cannot carry the annotation's values.
     """
     try:
         return _cached_form(annotation, module)
-    except TypeError:  # a remark has no hash
+    except TypeError:  # some metadata in an `Annotated` has no hash
         return _cached_form(prepared(annotation, module), module)
 
 
@@ -127,7 +150,7 @@ def _cached_form(annotation: Any, module: str) -> Form | None:
 
 
 def result_form(function: Callable[..., object]) -> Form | None:
-    """Return how the function's result travels as JSON, by its annotation; None: as it is."""
+    """Return the `Form` that converts a function's result to JSON, or None if the result is sent unconverted."""
     try:
         return _form_in(function.__module__, function.__annotations__.get("return", Any))
     except (AttributeError, NameError, TypeError):  # not a plain function, or it uses local names
@@ -136,7 +159,7 @@ def result_form(function: Callable[..., object]) -> Form | None:
 
 @lru_cache(256)
 def _form_in(module: str, annotation: Any) -> Form | None:
-    """Return the form of an annotation, which may be text that names things of this module."""
+    """Return the `Form` of a return annotation. If the annotation is a string, its names are looked up in `module`."""
     names = {"Json": Any, **getattr(sys.modules.get(module), "__dict__", {})}
     hint = get_type_hints(SimpleNamespace(__annotations__={"return": annotation}), names, include_extras=True)["return"]
     return form_of(get_args(hint)[-1] if get_origin(hint) in (Awaitable, Coroutine) else hint, module)

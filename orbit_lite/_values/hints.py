@@ -1,6 +1,7 @@
-"""What an annotation says besides types: constraints, such as `Annotated[int, Gt(0)]`, and names in recursive aliases.
+"""Handles the parts of annotations that are not types: constraints, and quoted names in recursive aliases.
 
-Constraints are those of annotated-types and of pydantic. The user has imported these, or there would be none.
+Constraints, such as `Annotated[int, Gt(0)]`, come from annotated-types and pydantic. We import neither library: an
+annotation can only have their constraints if the user has imported them. A *remark* is an item of `Annotated` metadata.
 """
 
 from __future__ import annotations
@@ -35,7 +36,11 @@ def _is_near_multiple(value: Any, unit: Any) -> bool:
 
 
 def prepared(hint: Any, module: str | None = None) -> Any:
-    """Return the annotation with `Constraints` as its only remarks. module: where to look up names in quotes."""
+    """Normalize an annotation: gather each `Annotated`'s constraints in one `Constraints`, and drop other metadata.
+
+    Args:
+        module: The module in which to look up names in quotes.
+    """
     origin, args = get_origin(hint), get_args(hint)
     if getattr(hint, "__module__", "") == "pydantic.types" and origin is None:
         if (name := getattr(hint, "__name__", "")) == "JsonValue" and module:
@@ -68,7 +73,10 @@ def _constraints(remarks: Iterable[Any]) -> Iterator[Any]:
 
 
 def of_constrained(field: str, annotation: Any, remarks: tuple[Any, ...], inner: Converter) -> Converter:
-    """Return a converter that checks values as it reads them; see `Run.is_checking`."""
+    """Wrap the converter `inner`, so that reading checks the constraints `remarks`.
+
+    `Run.is_checking` decides whether a violation is refused or only recorded.
+    """
     adapter = None
     if not remarks or any(type(remark).__name__ not in _TESTS for remark in remarks):
         pydantic, config = sys.modules["pydantic"], {"arbitrary_types_allowed": True}
@@ -111,13 +119,13 @@ def problems_in(error: Exception) -> list[dict[str, Any]]:
 def new_problems(
     problems: Sequence[dict[str, Any]], cls: type, fields: Sequence[Field], loaded: Container[str], run: Run
 ) -> list[dict[str, Any]]:
-    """Record the violations that a saved value may keep, and return the other problems.
+    """Filter pydantic's problems: record the violated constraints that a saved value may keep, and return the rest.
 
     This is the rule of `of_constrained` for a pydantic class. A field's validator counts as a constraint. A validator
-    of the whole class does not, as `__post_init__` does not.
+    of the whole class does not, and neither does `__post_init__`.
 
     Args:
-        loaded: the fields that the value has, and that fit their types.
+        loaded: The names of the fields that the value has, and that fit their types.
     """
     if run.use is ARGUMENT or not run.is_earlier:
         return list(problems)
@@ -134,7 +142,7 @@ def new_problems(
 
 
 def run_after_validators(made: Any) -> None:
-    """Run the validators of the whole object, which pydantic skips when a field is invalid. Raises as they do."""
+    """Run a model's after-validators, which pydantic skips when a field is invalid. Their exceptions propagate."""
     pydantic = sys.modules["pydantic"]
     for decorator in made.__pydantic_decorators__.model_validators.values():
         if decorator.info.mode == "after":

@@ -1,6 +1,6 @@
-"""Messages whose classes come from a schema, as arguments, results and states of actors.
+"""Lets messages whose classes come from a schema, such as protobuf's, be arguments, results and states of actors.
 
-Actors know no schema language. `orbit_lite._client` tells them how protobuf's messages travel.
+The actor system knows no schema language. `orbit_lite._client` registers the codec for protobuf's messages here.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ __all__ = ["MessageCodec", "codec_of", "message_codecs"]
 
 
 class MessageCodec(Protocol):
-    """Writes and reads the messages of one schema language. All but `knows` raise OrbitError."""
+    """Writes and reads the messages of one schema language. All methods but `knows` may raise OrbitError."""
 
     def knows(self, cls: Any) -> bool:
         """Return whether this codec handles the class."""

@@ -1,8 +1,9 @@
-"""Converters of pydantic's models. The user has imported pydantic, or there would be no such class.
+"""Converts pydantic models to JSON and back. We never import pydantic: a user who has a model has imported it.
 
-A model is an object with the names of its fields. We convert each field by its annotation, as in a dataclass, and then
-the model validates them. What does not fit goes to the model as it is, so callers can send whatever its validators and
-aliases take. Private attributes are part of a state, but not of arguments and results.
+A model is written as an object with the names of its fields. We convert each field by its annotation, as in a
+dataclass, and then the model validates the fields. A field that does not fit goes to the model unconverted, so callers
+can send anything that its validators and aliases take. Private attributes are part of a state, but not of arguments and
+results.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ def of_model(cls: Any, builder: Builder) -> Converter:
 
 
 def refers_to(annotation: Any, cls: Any) -> bool:
-    """Return whether the annotation is what pydantic leaves in a generic model where that contains itself."""
+    """Return whether the annotation is pydantic's placeholder for a generic model's reference to itself, `cls`."""
     origin = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
     return origin is not None and getattr(annotation, "type_ref", "").partition("[")[0].endswith(f":{id(origin)}")
 
@@ -109,7 +110,11 @@ class _Model:
         return builder.migrating(self._cls, self._parts, Converter(self._dump, self._load, self._cls))
 
     def _is_default(self, name: str, value: object, *, may_call: bool = False) -> bool:
-        """may_call: a factory of the user's may run for this."""
+        """Return whether the value equals the default of the field `name`.
+
+        Args:
+            may_call: Whether the user's default factory may be called to find out.
+        """
         is_made = may_call and name in self._factories
         default = _made_by(self._factories[name]) if is_made else self._defaults.get(name, MISSING)
         return type(value) is type(default) and value == default
@@ -200,7 +205,11 @@ class _Model:
     def _despite(
         self, error: Exception, taken: dict[Any, Any], given: dict[str, Any], unset: set[str], run: Run
     ) -> Any:
-        """Return the model that pydantic has refused, if a change of its class explains that. Raises Misfit."""
+        """Create the model although pydantic has refused its fields, if a change of its class explains the refusal.
+
+        Raises:
+            Misfit: No change of the class explains the refusal.
+        """
         forbidden = {problem["loc"] for problem in problems_in(error) if problem["type"] == "extra_forbidden"}
         allowed = {key: item for key, item in taken.items() if (key,) not in forbidden}
         try:
@@ -232,7 +241,7 @@ class _Model:
 
 
 def _made_by(factory: Any) -> Any:
-    """Return the value of a factory; MISSING if it needs the other fields."""
+    """Call a default factory and return its value, or MISSING if the factory needs the other fields as arguments."""
     try:
         return factory()
     except TypeError:
@@ -240,7 +249,7 @@ def _made_by(factory: Any) -> Any:
 
 
 def of_field(cls: Any, field: Field, annotation: Any, builder: Builder) -> Converter:
-    """Return the converter of a field of a model or of a pydantic dataclass. pydantic converts what we do not know."""
+    """Return the converter of a field of a pydantic model or dataclass. pydantic converts the types we do not know."""
     if config_of(cls).get("use_enum_values") and _names_enum(annotation):
         return _by_pydantic(annotation, {"use_enum_values": True})
     try:
@@ -283,9 +292,9 @@ def _by_pydantic(annotation: Any, config: dict[str, Any] | None) -> Converter:
 
 
 def of_special(cls: Any, builder: Builder) -> Converter | None:
-    """Return the converter of one of pydantic's own types; None: pydantic can write it without a loss.
+    """Return a converter for pydantic's secret and date types, or None for a type that pydantic writes without loss.
 
-    It would write a secret as stars, and a time without its zone.
+    pydantic would write a secret as stars, and a time without its zone.
     """
     if cls.__name__.endswith(("Datetime", "Date")):  # such as AwareDatetime; the model checks the condition
         return builder.build(date if cls.__name__.endswith("Date") else datetime)

@@ -1,7 +1,7 @@
-"""Notes: what a value of a state or an argument has besides its JSON, such as a time zone or the bound of a deque.
+"""Notes keep the details of a state or an argument that JSON lacks, such as a time zone or the bound of a deque.
 
-A noted value is a text, list or dict like any other. So its note follows it when an upgrade function moves it, and
-stays with it among the fields that a class does not know.
+A value with a note is an instance of a subclass of str, int, float, list or dict, and behaves as usual. So the note
+follows the value when an upgrade function moves it, and stays with it among the fields that a class does not know.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _NOTED: dict[type, type] = {int: _Int, float: _Float, str: _Text, list: _List, d
 
 
 def noted(value: Any, note: _Note, run: Run) -> Any:
-    """Return the JSON value with this note."""
+    """Attach a note, such as a time zone, to a JSON value, and return the value that carries it."""
     run.has_notes = True
     if type(value) in _NOTED:
         value = _NOTED[type(value)](value)
@@ -58,7 +58,11 @@ def note_of(value: object) -> _Note:
 
 
 def parts_of(value: Any, *, skip_plain: bool = False) -> Iterator[tuple[Path, Any]]:
-    """Yield a JSON value and all that is in it, with their paths. skip_plain: only scalars with notes."""
+    """Yield a JSON value and every value nested in it, each as (path, value).
+
+    Args:
+        skip_plain: Whether to leave out nested scalars that have no note.
+    """
     skipped = _PLAIN if skip_plain else ()
     waiting: list[tuple[Path, Any]] = [((), value)]
     for path, part in waiting:
@@ -69,12 +73,12 @@ def parts_of(value: Any, *, skip_plain: bool = False) -> Iterator[tuple[Path, An
 
 
 def place_of(path: Path) -> str:
-    """Return a path as errors show it."""
+    """Format a path into a JSON value as error messages show it, such as `.items[3]`."""
     return "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in path)
 
 
 def detach(value: Any) -> list[Any]:
-    """Return the notes in a JSON value as JSON: a list of [note, paths]."""
+    """Collect the notes attached to the parts of a JSON value, as a JSON list of [note, paths] pairs."""
     groups: dict[str, list[Any]] = {}
     for path, part in parts_of(value, skip_plain=True):
         if note := note_of(part):
@@ -83,7 +87,7 @@ def detach(value: Any) -> list[Any]:
 
 
 def attach(value: Any, notes: list[Any], run: Run) -> Any:
-    """Put notes from `detach` into the JSON value, and return it."""
+    """Attach notes that `detach` has collected to the parts of a JSON value, and return the value."""
     holder = [value]
     for note, paths in notes:
         if not isinstance(note, dict):

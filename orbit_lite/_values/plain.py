@@ -1,6 +1,6 @@
-"""Annotations whose values are JSON as they are, and a quick check that a value fits.
+"""Recognizes annotations whose values are already JSON, such as `list[int]`, and quickly checks that a value fits.
 
-Most methods take and return nothing else. They need no conversion (`forms`).
+Most methods take and return only such plain values, which need no conversion (see `forms`).
 """
 
 from __future__ import annotations
@@ -39,14 +39,24 @@ _CONTAINERS: dict[object, type] = {
 
 
 class Misfit(ValueError):
-    """A value that does not fit its annotation. The text says what is wrong. place: where, as in `[3].price`."""
+    """A value does not fit its annotation. The message says what is wrong.
+
+    Attributes:
+        place: The path to the part that does not fit, such as `[3].price`.
+    """
 
     place = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Plain:
-    """The values of one annotation. kinds: their types. items: for lists and dicts, what may be in them."""
+    """Checks values against an annotation whose values are already JSON, such as `list[int]`.
+
+    Attributes:
+        name: The annotation as error messages show it.
+        kinds: The types that a value may have.
+        items: For `list` and `dict`, the check of their items.
+    """
 
     name: str
     kinds: frozenset[type]
@@ -66,7 +76,7 @@ class Plain:
         return inside.kinds.issuperset(map(type, values))
 
     def check(self, value: Any) -> Any:
-        """Return the value. Raises Misfit."""
+        """Return the value if it fits the annotation, or else raise Misfit."""
         if not self.fits(value):
             raise Misfit(f"must be {self.name}, not {shown(value)}")
         return value
@@ -74,21 +84,26 @@ class Plain:
 
 @dataclass(frozen=True, eq=False)
 class Constraints:
-    """The remarks of an `Annotated` that restrict its values."""
+    """The items of an `Annotated`'s metadata that restrict its values, such as `Gt(0)`."""
 
     remarks: tuple[Any, ...]
 
 
 @dataclass(frozen=True)
 class Named:
-    """A name in quotes, by which an alias contains itself. prepare: `hints.prepared`."""
+    """A name in quotes, by which a recursive type alias refers to itself.
+
+    Attributes:
+        module: The module in which to look up the name.
+        prepare: The function `hints.prepared`, which normalizes the annotation that is found.
+    """
 
     name: str
     module: str
     prepare: Callable[[Any, str], Any]
 
     def value(self) -> Any:
-        """Return what it stands for. Raises ConfigurationError."""
+        """Return the annotation that the name stands for. Raises ConfigurationError if the name is undefined."""
         holder, names = SimpleNamespace(__annotations__={"": self.name}), sys.modules.get(self.module)
         try:
             hint = get_type_hints(holder, getattr(names, "__dict__", {}), {}, include_extras=True)[""]
@@ -105,7 +120,11 @@ ANYTHING = Plain("a JSON value", frozenset({NoneType, bool, int, float, str, lis
 
 
 def plain_of(annotation: object, within: tuple[Named, ...] = ()) -> Plain | None:
-    """Return the values of a plain annotation, or None for any other. within: the aliases that enclose it."""
+    """Return the check for an annotation whose values are already JSON, or None if its values need converting.
+
+    Args:
+        within: The recursive aliases that enclose the annotation.
+    """
     if isinstance(annotation, Named):  # unless it allows all JSON, only its converter can check the values
         whole = ANYTHING if annotation in within else plain_of(annotation.value(), (*within, annotation))
         return whole if whole is None or whole is ANYTHING else Plain(annotation.name, frozenset())
@@ -133,12 +152,12 @@ def plain_of(annotation: object, within: tuple[Named, ...] = ()) -> Plain | None
 
 
 def constraints_of(annotation: object) -> list[Constraints]:
-    """Return the constraints of a prepared annotation itself."""
+    """Return the `Constraints` at the top level of an annotation that `hints.prepared` has normalized."""
     return [remark for remark in getattr(annotation, "__metadata__", ()) if isinstance(remark, Constraints)]
 
 
 def _is_json(annotation: object) -> bool:
-    """Return whether it is what `typing` makes of the recursive alias Json."""
+    """Return whether the annotation is the forward reference that `typing` leaves in the recursive alias Json."""
     return isinstance(annotation, ForwardRef) and annotation.__forward_arg__ in ("Json", Json)
 
 
@@ -176,7 +195,7 @@ def name_of(annotation: object) -> str:
 
 
 def as_builtin(value: Any) -> Any:
-    """Return Python's own value for a number or bool of numpy, or a lazy text of Django. Else return the value."""
+    """Convert a numpy number or bool, or a lazy Django string, to the builtin type. Return other values unchanged."""
     lazy: Any = getattr(sys.modules.get("django.utils.functional"), "Promise", ())
     if isinstance(value, lazy):
         with suppress(TypeError):  # it stands for no text. `str` would hide that.

@@ -1,8 +1,8 @@
-"""Proves from a method's code that it cannot change its actor's state.
+"""Proves from a method's bytecode that it cannot change its actor's state, so that the state need not be compared.
 
 Such a method assigns only to local variables, uses nothing of its actor but `self.state`, and names only fields, a few
-builtins, constants and simple dataclasses. No class that it can meet runs the user's code when it is read. Whatever
-this file does not know counts as a possible change, which only costs a comparison of the state.
+builtins, constants and simple dataclasses. No class that it can meet runs the user's code when it is read. Anything
+that this module does not recognize counts as a possible change, which only costs a comparison of the state.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ _BUILTINS = frozenset(
 )
 _ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD")
 _NAMING = frozenset(dis.opname[number] for number in dis.hasname)
-#: The arguments of BINARY_OP for `+=` and its sisters.
+#: The arguments of BINARY_OP for `+=` and the other in-place operators.
 _IN_PLACE = range(13, 26)
 _WRITES = ("STORE_SUBSCR", "STORE_SLICE", "DELETE_SUBSCR", "INPLACE_", "MATCH_", "LOAD_BUILD_CLASS")
-#: Special methods that no reading calls.
+#: Special methods that never run when an object is only read.
 _MAKING = ("__init__", "__post_init__", "__attrs_post_init__", "__setattr__", "__delattr__", "__annotate_func__")
 #: Modules whose classes do not change when they are read. `types` is that of `make_dataclass`.
 _TRUSTED = sys.stdlib_module_names - {"types"} | {"pydantic"}
@@ -53,7 +53,7 @@ _TRUSTED = sys.stdlib_module_names - {"types"} | {"pydantic"}
 
 @lru_cache(1024)
 def is_pure(function: Any, classes: frozenset[type]) -> bool:
-    """Return whether a method with JSON arguments certainly leaves alone a state that consists of these classes."""
+    """Return whether a method with JSON arguments certainly cannot change a state that consists of these classes."""
     if not IS_KNOWN_PYTHON:  # it may have more instructions that write
         return False
     if type(function) is not FunctionType or function.__closure__ or not function.__code__.co_argcount:
@@ -73,7 +73,7 @@ def is_pure(function: Any, classes: frozenset[type]) -> bool:
 
 
 def _names_read(code: CodeType) -> tuple[set[str], set[str]] | None:
-    """Return the global variables and the attributes that a method reads; None: it does more than that."""
+    """Return the global variables and the attributes that a method reads, or None if it may do more than read."""
     me, variables, attributes = code.co_varnames[0], set(), set()
     if me in code.co_cellvars:
         return None
@@ -106,7 +106,7 @@ def _names(cls: type) -> set[str]:
 
 
 def _is_simple(value: Any) -> bool:
-    """Return whether it is an enum, or a dataclass whose constructor only stores its arguments."""
+    """Return whether the value is an enum class, or a dataclass whose constructor only stores its arguments."""
     if type(value) is EnumType:
         return users_function(value._missing_) is None  # type: ignore[attr-defined]
     if type(value) is not type or not hasattr(value, "__dataclass_fields__") or hasattr(value, "__pydantic_fields__"):
@@ -117,7 +117,7 @@ def _is_simple(value: Any) -> bool:
 
 def _runs_code(cls: type, attributes: set[str]) -> bool:
     """Return whether an operator or one of these attributes may change an object of the class."""
-    if cls is defaultdict or codec_of(cls) is not None:  # they make what is missing
+    if cls is defaultdict or codec_of(cls) is not None:  # reading creates their missing items or fields
         return True
     if not is_record(cls):
         attributes = attributes - _names(cls)  # Python has made these descriptors

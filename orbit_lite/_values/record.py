@@ -1,9 +1,10 @@
-"""The bytes of a state: a JSON object of its fields.
+"""Encodes an actor's state as the bytes that are saved: a JSON object of its fields, with hidden metadata.
 
-`"$upgrades"` counts the upgrades that it has had. A state with notes, or one that must be read verbatim, has that name
-twice: `{"$upgrades":{"notes":[…],"verbatim":true},"$upgrades":0,…`. A release that knows no notes sees only the second
-one. So it reads the state whatever its class is, and drops the notes when it changes the values that they describe.
-A stamp hides in the same way, under the first name of the fields or of that header: `{"price":"$STAMP","price":"1.5"}`.
+The member `"$upgrades"` counts the upgrades that the state has had. A state with notes, or one that must be read
+verbatim, has that name twice: `{"$upgrades":{"notes":[…],"verbatim":true},"$upgrades":0,…`. A release that knows no
+notes sees only the second member. So it reads the state whatever its class is, and drops the notes when it changes the
+values that they describe. A stamp hides in the same way, under a duplicate of the first name of the fields or of that
+header: `{"price":"$STAMP","price":"1.5"}`.
 
 Release 0.2.0 reads such a record because Python's `json` keeps the last of two members with one name. It drops the
 stamp when it changes the values. Not every parser agrees: SQLite's `json_extract` returns the first member, which is
@@ -33,7 +34,11 @@ _STAMPED = re.compile(_FIRST_NAME.pattern + rb'"\$([\w-]+)",(?=\1)')
 
 
 def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
-    """Return the bytes for the fields that this run has written. Raises Misfit."""
+    """Encode a state's JSON fields, with their notes and the number of upgrades, as the bytes to save.
+
+    Raises:
+        Misfit: A field has a reserved name, or a value that JSON cannot carry.
+    """
     if UPGRADES in fields:
         raise Misfit(f"has a field {UPGRADES}, and that name is taken")
     try:
@@ -47,26 +52,26 @@ def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
 
 
 def with_stamp(data: bytes, stamp: str) -> bytes:
-    """Return JSON with this stamp hidden in the object with which it begins, if there are both."""
+    """Hide a stamp in the object with which the JSON begins. Without a stamp or such an object, change nothing."""
     if not (stamp and (found := _FIRST_NAME.match(data))):
         return data
     return b'%b"$%b",%b' % (found[0], stamp.encode(), data[found.start(1) :])
 
 
 def split_stamp(data: bytes) -> tuple[bytes, str]:
-    """Undo `with_stamp`."""
+    """Undo `with_stamp`: return the JSON without its hidden stamp, and the stamp, which is empty if there is none."""
     if not (found := _STAMPED.match(data)):
         return data, ""
     return data[: found.start(1)] + data[found.end() :], found[2].decode()
 
 
 def hidden_stamp(text: str | bytes) -> str:
-    """Return only the stamp. A parser passes over it."""
+    """Return the stamp that `with_stamp` has hidden in JSON text, or an empty string. JSON parsers skip it."""
     return split_stamp(text.encode() if isinstance(text, str) else text)[1]
 
 
 def _unwritable(fields: dict[str, Any]) -> str:
-    """Return the place of a value such as NaN, or of a text with a lone surrogate."""
+    """Return the path of the first value that JSON cannot carry, such as NaN or a string with a lone surrogate."""
     for path, part in parts_of(fields):
         try:
             write_json(list(part) if isinstance(part, dict) else None if isinstance(part, list) else part).encode()
@@ -76,7 +81,13 @@ def _unwritable(fields: dict[str, Any]) -> str:
 
 
 def unpack(data: bytes, run: Run) -> tuple[dict[str, Any], int]:
-    """Return the fields with their notes, and the number of upgrades. Tell the run how to read them. Raises Misfit."""
+    """Decode a saved state: return its JSON fields with their notes, and the number of upgrades that it has had.
+
+    It also sets `run.stamp` and `run.is_verbatim`, which say how to read the fields.
+
+    Raises:
+        Misfit: The bytes are not a state, or are damaged.
+    """
     data, stamp = split_stamp(data)
     run.stamp = stamp or None
     try:
@@ -92,7 +103,14 @@ def unpack(data: bytes, run: Run) -> tuple[dict[str, Any], int]:
 
 
 def upgraded(fields: dict[str, Any], upgrade: Upgrade, names: Collection[str]) -> dict[str, Any]:
-    """Return the fields after an upgrade. names: those of today's class. Raises Misfit."""
+    """Run a user's upgrade function on JSON fields, and return the upgraded fields.
+
+    Args:
+        names: The names of the fields of today's class.
+
+    Raises:
+        Misfit: The function raises, or returns something unusable.
+    """
     name = getattr(upgrade, "__name__", "")
     parts = [part for _, part in parts_of(fields)]
     try:

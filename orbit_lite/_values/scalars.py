@@ -18,7 +18,7 @@ def _float(value: Any) -> float:
     return float(value) if abs(value) <= 2**53 else int(value)  # a float would round it
 
 
-#: Type → the types that pass for it, and what makes JSON of these. bool comes before int, whose subclass it is.
+#: Type → the types accepted for it, and the function that makes JSON of them. bool comes before its base, int.
 SCALARS: dict[type, tuple[Any, Any]] = {
     NoneType: (NoneType, lambda _: None),
     bool: (bool, bool),
@@ -29,7 +29,7 @@ SCALARS: dict[type, tuple[Any, Any]] = {
 
 
 def of_scalar(cls: type) -> Converter:
-    """Return the converter of one of SCALARS, or of a subclass."""
+    """Return the converter of None, bool, int, float or str, or of a subclass of one of these."""
     base = next(base for base in SCALARS if issubclass(cls, base))
     passing, exactly = SCALARS[base]
 
@@ -49,7 +49,7 @@ def of_scalar(cls: type) -> Converter:
 
 
 def _written(member: Enum) -> Any:
-    """Return the JSON of a member: its value, or its name if the value is no JSON."""
+    """Return the JSON of an enum member: its value, or its name if the value is not JSON."""
     try:
         write_json(member.value).encode()
     except (TypeError, ValueError):

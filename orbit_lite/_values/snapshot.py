@@ -1,8 +1,8 @@
-"""Tells that a value has not changed, without converting it.
+"""Detects that a value has not changed, without converting it to JSON.
 
 A snapshot refers to every part of the value, and compares by identity, so 1 and True differ. It keeps the parts in
 columns, such as one field of all objects of a class, because Python's builtins then do the loops. It may report a
-change where there is none, and never the reverse.
+change where there is none, but it never misses a change.
 """
 
 from __future__ import annotations
@@ -30,7 +30,11 @@ _Reader = Callable[[], Iterable[Any]]
 
 
 class Snapshot:
-    """What a value consisted of at one moment. classes: those of all its parts."""
+    """References to all parts of a value at one moment, with which a later change is detected.
+
+    Attributes:
+        classes: The classes of all those parts.
+    """
 
     __slots__ = ("_parts", "_root", "_shapes", "classes")
 
@@ -52,7 +56,11 @@ class Snapshot:
             return False
 
     def _add(self, cls: type, objects: list[Any]) -> Iterator[list[Any]]:
-        """Note objects of one class, and yield the columns of their parts. Raises TypeError for an unknown class."""
+        """Add objects of one class to the snapshot, and yield their parts in columns, such as one field of all objects.
+
+        Raises:
+            TypeError: Snapshots do not support the class.
+        """
         shapes, readers = _readers(cls, objects)
         self._shapes += [(read, list(read())) for read in (partial(map, shape, objects) for shape in shapes)]
         for read in readers:
@@ -61,7 +69,7 @@ class Snapshot:
 
 
 def snapshot_of(value: object, most: int) -> Snapshot | None:
-    """Return a snapshot; None if the value has more than `most` parts, or one that might change unnoticed."""
+    """Take a snapshot of a value. Return None if it has over `most` parts, or a part that might change unnoticed."""
     snapshot, level = Snapshot(value), {type(value): [value]}
     classes = set(level)
     try:
@@ -81,7 +89,11 @@ def snapshot_of(value: object, most: int) -> Snapshot | None:
 
 
 def _readers(cls: Any, objects: list[Any]) -> tuple[list[Callable[[Any], Any]], list[_Reader]]:
-    """Return the functions that tell the shape of such an object, and the readers of the objects' parts."""
+    """Return two lists of functions with which a snapshot inspects objects of class `cls`.
+
+    The first functions each return a shape of one object, such as its length. The second each return a column of parts
+    of all `objects`, such as one field.
+    """
     items = partial(chain.from_iterable, objects)
     if cls in _MAPS:
         shapes: list[Any] = [len, attrgetter("default_factory")] if cls is defaultdict else [len]

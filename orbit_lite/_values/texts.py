@@ -51,7 +51,7 @@ TEXTS: dict[type, tuple[Callable[[Any], str], Callable[[Any, str], Any]]] = {
 
 
 def of_text(cls: type) -> Converter:
-    """Return the converter of one of TEXTS, or of a subclass."""
+    """Return the converter of a type that is written as a string, such as datetime or UUID, or of a subclass."""
     base = next(base for base in TEXTS if issubclass(cls, base))
     write, parse = TEXTS[base]
     passing: Any = (bytes, bytearray, memoryview) if base is bytes else cls if base is PurePath else base
@@ -77,7 +77,7 @@ def of_text(cls: type) -> Converter:
 
 
 def _clock_note(value: datetime | time, run: Run) -> dict[str, Any]:
-    """Return what the text of a time lacks: it has only an offset from UTC."""
+    """Return the zone's name and the `fold` of a time, as a note. Its ISO text has only an offset from UTC."""
     note: dict[str, Any] = {"fold": 1} if value.fold else {}
     zone = value.tzinfo
     if isinstance(zone, timezone):

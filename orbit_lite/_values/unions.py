@@ -19,7 +19,11 @@ from orbit_lite.errors import ConfigurationError
 
 @dataclass(frozen=True, slots=True)
 class _Member:
-    """tag: its name in JSON; None: it has none."""
+    """One member of a union.
+
+    Attributes:
+        tag: The name under which its values are written, as in `{"Order": …}`; None if they are written bare.
+    """
 
     converter: Converter
     tag: str | None
@@ -28,9 +32,13 @@ class _Member:
 def of_union(
     annotation: Any, args: Sequence[Any], build: Callable[..., Converter], default: Any, field: str | None
 ) -> Converter:
-    """Return the converter. args: the members, none of which is an alias or a union. default: see `Builder.build`.
+    """Return the converter of a union.
 
-    field: its name, if members without their tags are to be read, too.
+    Args:
+        args: The members. None of them is an alias or a union.
+        build: Returns the converter of a member.
+        default: The factory of the field's default, if there is one.
+        field: The field's name, if the converter must also read values that were saved without a tag; else None.
     """
     others = [arg for arg in args if arg is not NoneType]
     if len(others) == 1:
@@ -85,7 +93,7 @@ def of_union(
 
 
 def tag_of(member: Any) -> str | None:
-    """Return the name of a type as a member of a union; None: it needs none."""
+    """Return the tag under which a union writes this member, such as "Order"; None if the member needs no tag."""
     if constraints_of(member):
         member = get_args(member)[0]
     if get_origin(member) is Literal:
@@ -95,7 +103,7 @@ def tag_of(member: Any) -> str | None:
 
 
 def _distance(cls: type, member: type | None) -> float:
-    """Return how far up a member is among the bases of a value's class. A literal comes right after the class."""
+    """Rank a union's member for a value of class `cls`: its position in the MRO. A literal ranks right after `cls`."""
     if member is None:
         return 0.5
     return cls.__mro__.index(member) if member in cls.__mro__ else len(cls.__mro__)

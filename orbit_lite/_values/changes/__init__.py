@@ -1,9 +1,10 @@
-"""How a value is read after its class has changed. One rule holds wherever it was saved.
+"""Reads saved values whose class has changed since. The same rules hold wherever a value was saved.
 
-A field that the class has gained takes its default, and one that it has lost is kept (`unknown`). A type may become a
-union, and the reverse (`members`). All else takes an upgrade (`upgrades`). What the JSON does not tell, a stamp may.
-A pydantic class may also bring its own upgrades (`models`).
+- A field that the class has gained takes its default. A field that the class has lost is kept (`unknown`).
+- A type may become a member of a union, or stop being one (`members`).
+- Any other change needs an upgrade function (`upgrades`). A pydantic class may bring its own upgrades (`models`).
+- A stamp beside the value can tell which classes wrote it, where the JSON does not (`stamps`).
 
 Each annotation has a second converter, which adapts old values (`build.conversion_of`). So all places that save values
-get the same rule, and only a value that does not fit today's class pays for it.
+follow the same rules, and only a value that does not fit today's class pays for them.
 """

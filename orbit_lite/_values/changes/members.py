@@ -1,4 +1,8 @@
-"""Reads a value whose type has become a member of a union, and so lacks its tag; or has left one, and still has it."""
+"""Reads saved values whose type has joined or left a union.
+
+A member of a union is written with a tag, as `{"Order": …}`. If the type has joined a union since, the saved value
+lacks that tag. If the type has left a union, the saved value still has it.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from orbit_lite.errors import quote
 
 
 def narrowing(tag: str, load: Load) -> Load:
-    """Return a function that also loads `{tag: value}`, and refuses the other members of that union."""
+    """Wrap `load` for a type that may have left a union: also read `{tag: value}`, and refuse other members' tags."""
 
     def load_narrowed(value: Any, run: Run) -> Any:
         if not isinstance(value, dict) or len(value) != 1 or value is run.state:
@@ -29,7 +33,10 @@ def narrowing(tag: str, load: Load) -> Load:
 
 
 def widening(field: str, tagged: Mapping[str, Load], load: Load) -> Load:
-    """Return a function that also loads a member without its tag, if the stamp names it or no other fits."""
+    """Wrap a union's `load`, so that it also reads a value that was saved without a tag.
+
+    The value is read as the member that its stamp names, or else as the only member that fits.
+    """
 
     def load_widened(value: Any, run: Run) -> Any:
         if value is None or (isinstance(value, dict) and len(value) == 1 and value.keys() <= tagged.keys()):

@@ -1,10 +1,11 @@
-"""Lets the aliases and before-validators of a pydantic class read what an earlier class wrote.
+"""Lets the aliases and before-validators of a pydantic class read values that an earlier version of the class wrote.
 
-They work as an upgrade does: they turn the saved JSON into that of today's class, which is then read as usual. pydantic
-must not get the saved JSON itself, since it knows neither our tags and notes, nor that bytes are base64.
+They work as an upgrade function does: they turn the saved JSON into the JSON of today's class, which is then read as
+usual. pydantic must not get the saved JSON itself, since it knows neither our tags and notes, nor that bytes are
+base64.
 
-They apply only to what today's class cannot read: a field that the value lacks, or one that does not fit its type.
-So a value that has all its fields reads the same whatever old names it still keeps.
+They apply only where today's class cannot read the value: a field is missing, or does not fit its type. So a value that
+has all its fields reads the same, whichever old field names it still keeps.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ _EARLY_REMARKS = ("BeforeValidator", "PlainValidator", "WrapValidator")
 
 
 class _Reached(BaseException):
-    """Carries a value out from between the validators and pydantic's own validation. No validator catches it."""
+    """Raised to capture a value between the user's validators and pydantic's own. No validator catches it."""
 
 
 class Migration:
-    """The aliases and before-validators of a model or of a pydantic dataclass.
+    """Applies the aliases and before-validators of a pydantic model or dataclass to JSON that an earlier class saved.
 
     Args:
-        parts: the converters of its fields, by name.
+        parts: The converters of the class's fields, by name.
     """
 
     def __init__(self, cls: Any, parts: Mapping[str, Converter]) -> None:
@@ -49,7 +50,7 @@ class Migration:
         self._model_validators = _model_validators(cls)
         self._field_validators = {name: _field_validators(cls, name) for name in self._infos}
         self._nesting = {name for name, info in self._infos.items() if _has_early_remark(info.annotation)}
-        #: By field, and by None for the whole class. Few values need one, so they are made on demand.
+        #: pydantic's adapters by field, and under None for the whole class. Few values need them, so they are lazy.
         self._adapters: dict[str | None, Any] = {}
 
     @property
@@ -90,7 +91,7 @@ class Migration:
     # ------------------------------------------------------------ aliases
 
     def _renamed(self, fields: dict[str, Any]) -> dict[str, Any]:
-        """Return a copy in which the fields that were found by an alias have their names."""
+        """Return a copy of the fields in which each value that was found under an alias has its field's name."""
         renamed = dict(fields)
         for name, paths in self._paths.items():
             if name in fields:
@@ -105,7 +106,7 @@ class Migration:
     # ------------------------------------------------------------ validators of the class
 
     def _validated(self, value: Any, run: Run) -> Any:
-        """Return the value with the changes that the class's validators make for the sake of an earlier class."""
+        """Run the model's validators on a saved value, and keep only the changes that fill or repair its fields."""
         if not isinstance(value, dict):
             with suppress(Exception):  # else it is refused as the misfit that it is
                 return self._run_model_validators(deepcopy(value))
@@ -134,7 +135,7 @@ class Migration:
         return {**value, **{name: changed[name] for name in misfits if name in changed}}
 
     def _used_names(self, value: dict[str, Any], changed: dict[str, Any], old_names: list[str]) -> set[str]:
-        """Return the old names without which the validators give the fields other values."""
+        """Return the old field names that the validators read: leaving out any of them changes the outcome."""
         first = self._renamed(changed)
         second = self._outcome_without(value, ()) or {}
         steady = [name for name in self._infos if first.get(name) == second.get(name)]  # others hold a time or an id
@@ -146,7 +147,7 @@ class Migration:
         return used
 
     def _adopted(self, value: dict[str, Any], changed: dict[str, Any], used: set[str], run: Run) -> dict[str, Any]:
-        """Return the validators' fields, and the old ones that they have not used."""
+        """Merge the fields that the validators produced with the saved fields that they did not use."""
         fields = {name: item for name, item in value.items() if name not in used}
         changed = self._renamed(changed)
         again = self._outcome_without(changed, used - self._known) or changed
@@ -162,7 +163,7 @@ class Migration:
         return fields
 
     def _outcome_without(self, value: dict[str, Any], names: Any) -> dict[str, Any] | None:
-        """Return what validators and aliases make of the value without these names; None if they refuse that."""
+        """Apply validators and aliases to the value minus the fields `names`; return None if they raise."""
         with suppress(Exception):
             rest = {name: item for name, item in value.items() if name not in names}
             return self._renamed(self._run_model_validators(deepcopy(rest)))
@@ -179,7 +180,10 @@ class Migration:
         return Trial.of(self._parts[name].load, item, run).error is not None
 
     def _fitted(self, name: str, fields: dict[str, Any], saved: dict[str, Any], run: Run) -> Any:
-        """Return the JSON of a field. If it does not fit and no validator changes it, it stays, and is refused."""
+        """Return a field's JSON, repaired by its validators if it does not fit the field's type.
+
+        A misfit that no validator changes is returned as it is, and the load refuses it later.
+        """
         item = fields[name]
         validators = self._field_validators[name]
         if not (validators or self._model_validators or name in self._nesting):
@@ -199,14 +203,14 @@ class Migration:
 
     def _run_field_validators(self, name: str, fields: dict[str, Any]) -> Any:
         def annotation() -> Any:
-            """In a typed dict, a validator finds its field's name and the earlier fields in its `info`."""
+            """Return a TypedDict of the fields, so that a validator's `info` has its name and earlier fields."""
             hints = {**dict.fromkeys(self._infos, Any), name: _stopping(self._field_validators[name])}
             return sys.modules["typing_extensions"].TypedDict(self._cls.__name__, hints, total=False)
 
         return self._reaching(name, annotation, deepcopy(fields))
 
     def _reaching(self, name: str | None, annotation: Callable[[], Any], value: Any) -> Any:
-        """Return what the validators of a field or of the class hand on to pydantic."""
+        """Run the validators of a field (of the class, if `name` is None); return what they give to pydantic."""
         if name not in self._adapters:
             self._adapters[name] = sys.modules["pydantic"].TypeAdapter(annotation())
         try:
@@ -232,7 +236,7 @@ def _remarks(decorators: Any) -> Iterator[Any]:
 
 
 def _model_validators(cls: Any) -> list[Any]:
-    """Return the validators that see the whole input, the innermost first."""
+    """Return the model's validators that see its whole raw input, the innermost first."""
     if not hasattr(cls, "model_fields"):  # those of a dataclass get the arguments of its constructor
         return []
     decorators = cls.__pydantic_decorators__
@@ -258,7 +262,7 @@ def _has_early_remark(annotation: Any) -> bool:
 
 
 def _paths_of(info: Any) -> list[list[Any]]:
-    """Return the places at which a field's aliases look for it, in their order."""
+    """Return the paths in the input at which a pydantic field's aliases look for its value, in order."""
     if info.validation_alias is None:
         return []
     choices = getattr(info.validation_alias, "choices", [info.validation_alias])

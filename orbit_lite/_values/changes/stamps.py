@@ -1,13 +1,16 @@
-"""A stamp is saved beside a value, and says what its JSON does not: which classes wrote it, after how many upgrades.
+"""Stamps: short texts beside saved values that say which classes wrote the value, and after how many upgrades.
 
-It is words joined by "-". A word is a digest of four characters: of the actor type or collection that declares a
-class's upgrades, followed by their number; or of a field and its type. A stamp that was cut ends with BLANK.
+The JSON alone does not tell this, so a value without a whole stamp may have two readings. Such a value is read as if
+its class were unchanged, and `on_doubt` is called.
 
-A value without a whole stamp may have two readings. It gets that of an unchanged class, and `on_doubt` hears of it.
+A stamp consists of words joined by "-". A word is a digest of four characters. It stands either for a field and its
+type, or for the actor type or collection that declares a class's upgrades; then the number of upgrades follows it. A
+stamp that was truncated ends with BLANK.
 
-A stamp lies beside the JSON wherever there is room: in a run's row, an event's cursor, the mark of an idempotency key,
-or an argument's note. So other languages and release 0.2.0 see the same JSON as without it. A state, an item, the
-result of a transaction, and an event whose stamp is too long for its cursor have it inside; see `_values.record`.
+A stamp lies outside the JSON wherever there is room: in a run's row, an event's cursor, the key reservation of an
+idempotency key, or an argument's note. So other languages and release 0.2.0 see the same JSON as without a stamp. A
+state, an item, the result of a transaction, and an event whose stamp is too long for its cursor have the stamp inside
+their JSON; see `_values.record`.
 """
 
 from __future__ import annotations
@@ -20,15 +23,16 @@ from hashlib import sha256
 from itertools import repeat
 from typing import Final
 
-#: Nothing is known. The empty stamp says the same, and also refuses a value that may or may not have had an upgrade.
+#: The stamp that says nothing about a value. An empty stamp also says nothing, but with it a value that may or may not
+#: have had an upgrade is refused.
 BLANK: Final = "_"
-#: A caller's JSON that never matched the class, so no change of the class is to blame.
+#: The stamp of a caller's JSON that never matched the class, so no change of the class is to blame.
 INPUT: Final = "_input"
-#: For the arguments of a scheduled call. Those that need a stamp have it as a note.
+#: The default stamps for the arguments of a scheduled call. An argument that needs a stamp has it as a note.
 UNSTAMPED: Final = repeat(BLANK)
-#: Ends the error for such a value in a run, which has an operator to ask.
+#: The advice to the operator of a run that has a value which may or may not have had an upgrade.
 UNDECIDED: Final = "if it has, `resume` the run; if not, let the run end under code without that upgrade"
-#: They hear of the doubts for which no check listens. This package has no log of its own.
+#: Called with each doubt, unless a check has set `on_doubt`. This package has no logger of its own.
 doubt_listeners: Final[list[Callable[[str], None]]] = []
 
 
@@ -41,17 +45,17 @@ on_doubt: ContextVar[Callable[[str], None]] = ContextVar("orbit_lite.on_doubt", 
 
 
 def cut(stamp: str, size: int) -> str:
-    """Return as much of a stamp as fits into so many characters."""
+    """Truncate a stamp to whole words within `size` characters. A truncated stamp ends with BLANK."""
     return stamp if len(stamp) <= size else f"{stamp[: size - 1].rpartition('-')[0]}-{BLANK}"
 
 
 @lru_cache(4096)
 def word_for(*names: str) -> str:
-    """Return the digest of these names."""
+    """Return the four-character digest that stands for these names in a stamp."""
     return b64encode(sha256(" ".join(names).encode()).digest()[:3], b"ab").decode()
 
 
 def count_in(stamp: str | None, owner: str) -> int | None:
-    """Return how many upgrades an actor type or collection had; None: the stamp does not say."""
+    """Return the number of upgrades that a stamp records for an actor type or collection; None if it records none."""
     counts = [word[4:] for word in (stamp or "").split("-") if word[:4] == word_for(owner)]
     return int(counts[0]) if counts and counts[0].isdecimal() else None

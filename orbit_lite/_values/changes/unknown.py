@@ -1,7 +1,8 @@
-"""Fields that a newer class wrote, and that this one does not know. They are kept and written back, as in protobuf.
+"""Keeps the fields that a newer class wrote and today's class does not know, and writes them back, as protobuf does.
 
-They belong to an object. When a method replaces an object of a state, as `dataclasses.replace` does, the new one
-inherits them if it has the same place, or else the same first field, which usually says what it stands for.
+Unknown fields belong to an object. When a method replaces an object of a state, as `dataclasses.replace` does, the new
+object inherits them. It counts as the replacement if it has the same place in the state, or else the same first field,
+which usually identifies an object.
 """
 
 from __future__ import annotations
@@ -18,14 +19,19 @@ UNKNOWN = "__orbit_unknown__"
 
 
 class _Object(dict[str, Any]):
-    """The JSON of an object. source: that object. known: the JSON of the fields that its class knows."""
+    """The JSON of an object, which remembers the Python object that it was written from.
+
+    Attributes:
+        source: The Python object.
+        known: The JSON of the fields that its class knows.
+    """
 
     source: object
     known: list[Any]
 
 
 class _Tuple(list[Any]):
-    """The same for a named tuple."""
+    """The JSON of a named tuple, which remembers the tuple that it was written from. It has `_Object`'s attributes."""
 
     source: object
     known: list[Any]
@@ -38,7 +44,12 @@ def keep(made: object, unknown: Any, run: Run) -> None:
 
 
 def with_unknown(source: object, written: Any, run: Run, own: Any = None) -> Any:
-    """Return the JSON of an object with its unknown fields. own: those in its attribute."""
+    """Add the unknown fields that were kept for the object `source` to its JSON, and return that JSON.
+
+    Args:
+        written: The JSON of the fields that the class knows.
+        own: The unknown fields that the object carries in its UNKNOWN attribute.
+    """
     _, unknown = run.unknown.get(id(source), (None, own))
     whole: Any = _Object(written) if isinstance(written, dict) else _Tuple(written)
     whole.source, whole.known = source, list(written.values() if isinstance(written, dict) else written)
@@ -53,9 +64,14 @@ def with_unknown(source: object, written: Any, run: Run, own: Any = None) -> Any
 
 
 def inherit(old: Any, new: Any, run: Run) -> bool:
-    """Give the unknown fields of objects that have left a state to their replacements. Return whether there were any.
+    """Give the unknown fields of objects that a method has removed from a state to the objects that replace them.
 
-    old, new: the JSON of the state before and after a method.
+    Args:
+        old: The JSON of the state before the method.
+        new: The JSON of the state after the method.
+
+    Returns:
+        Whether any object has inherited fields.
     """
     before, after = _objects(old), _objects(new)
     left: dict[tuple[type, str], list[Any]] = defaultdict(list)

@@ -1,7 +1,8 @@
-"""Applies the upgrades of a class to its values outside the state or collection that declares them.
+"""Applies a class's upgrade functions to values that are saved outside the state or collection that declares them.
 
-A stamp says which ones a value has had. Without one the fields decide, since a name never gets another meaning: a value
-gets the fewest upgrades with which it fits best, and none that would overwrite a field without reading it.
+A value's stamp says which upgrades it has had. Without a stamp the value's fields decide, since a field name never gets
+another meaning. The value then gets the fewest upgrades with which it fits best, and no upgrade that would overwrite a
+field without reading it.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _OWNERS: WeakKeyDictionary[type, Owners] = WeakKeyDictionary()
 
 
 def owners_of(cls: type) -> Owners:
-    """Return the table of a class. Actors enter themselves, perhaps after its converter was built."""
+    """Return the mutable table of a class's upgrades. Actor types add theirs, perhaps after the converter was built."""
     return _OWNERS.setdefault(cls, {})
 
 
@@ -37,7 +38,10 @@ def has_had(owners: Owners, stamp: str | None) -> bool:
 
 
 def objects_in(value: Any) -> dict[int, tuple[object, str]]:
-    """Return `Run.as_saved` for a value that gets an upgrade. Its stamp holds for the objects that stay as they are."""
+    """Record the JSON objects in a value before an upgrade runs, for `Run.as_saved`: by `id`, each with its text.
+
+    The value's stamp still holds for the objects that the upgrade leaves unchanged.
+    """
     return {id(part): (part, write_json(part)) for _, part in parts_of(value) if isinstance(part, dict)}
 
 
@@ -95,7 +99,10 @@ def _lacking(cls: type, owners: Owners, stamp: str | None) -> Sequence[Upgrade]:
 
 
 def _versions(value: Any, upgrades: Sequence[Upgrade], names: Collection[str]) -> Iterator[tuple[Any, list[Upgrade]]]:
-    """Yield what the last upgrade makes of a value, then the last two, and so on; each with those that it skips."""
+    """Yield the candidate upgrades of a value: after only the last upgrade, after the last two, and so on.
+
+    Each candidate comes with the list of upgrades that it skips.
+    """
     for done in reversed(range(len(upgrades))):
         with suppress(Misfit):
             fields = value
@@ -106,7 +113,11 @@ def _versions(value: Any, upgrades: Sequence[Upgrade], names: Collection[str]) -
 
 
 def _applied(fields: Any, upgrade: Upgrade, names: Collection[str]) -> Any:
-    """Return an upgraded copy. Raises Misfit if the upgrade fails, or if it ignores the values that it replaces."""
+    """Return an upgraded copy of the fields.
+
+    Raises:
+        Misfit: The upgrade fails, or overwrites values without reading them, which suggests that it has already run.
+    """
     result, blindly = upgraded(deepcopy(fields), upgrade, names), None
     if (rest := _without_changes(fields, result)) != fields:
         with suppress(Misfit):
@@ -117,7 +128,7 @@ def _applied(fields: Any, upgrade: Upgrade, names: Collection[str]) -> Any:
 
 
 def _without_changes(old: Any, new: Any) -> Any:
-    """Return a JSON value without the members that have another value in the new one; `...` if it differs itself."""
+    """Return the JSON value `old` without the members whose value differs in `new`; `...` if it differs as a whole."""
     if isinstance(old, dict) and isinstance(new, dict):
         members = {name: _without_changes(item, new.get(name, item)) for name, item in old.items()}
         return {name: item for name, item in members.items() if item is not ...}
