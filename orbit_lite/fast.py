@@ -31,7 +31,7 @@ A row stays in this table only if its own benchmark costs at least 5 % more with
 | `etcd.methods` reads only the revision of a put's response | the codec |
 | `cli._node.quick` checks a node's health on a plain socket, without importing the client | the whole client |
 
-In a program that uses nest_asyncio, the fast paths that run user code at once are off: see `_runtime.nesting`.
+With nest_asyncio, and on an unknown event loop, the fast paths that run user code at once are off: see `_runtime.nesting`.
 
 The codec's other compiled functions have no plain path. Tests compare them with google.protobuf.
 

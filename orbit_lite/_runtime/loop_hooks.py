@@ -1,7 +1,11 @@
 """Close connections before their event loop closes: afterwards asyncio can neither use nor close them.
 
 asyncio has no hook for that, so this module wraps the `close` method of each loop that needs one. A task would not do:
-`asyncio.run` cancels it while other tasks still make calls, and a plain `loop.close()` never runs it again.
+`asyncio.run` cancels it while other tasks still make calls, and a plain `loop.close()` never runs it again. Only a loop
+that we cannot run ourselves, such as trio-asyncio's, gets a task.
+
+A client outlives its loops. So each of its tasks, and each wait that it keeps a record of, goes through
+`cancel_before_close`, and leaves the client as if it had never begun when it is cancelled.
 """
 
 from __future__ import annotations
@@ -10,14 +14,23 @@ import asyncio
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from contextvars import Context
 from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakKeyDictionary, WeakSet
 
+from orbit_lite._runtime.futures import settle
 from orbit_lite._runtime.internals import running_loop
+from orbit_lite._runtime.nesting import is_known
 from orbit_lite.background import create_task, in_forked_child
 
 _Owner = TypeVar("_Owner")
+_Future = TypeVar("_Future", bound=asyncio.Future[Any])
+
+#: How often a closing loop ends what has begun meanwhile. A task of the program may go on making calls for ever.
+_ROUNDS = 10
+#: Seconds that a closing loop waits in each round for cancelled tasks, which may run the program's resolver.
+_CANCEL_GRACE = 0.5
 
 
 def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
@@ -25,13 +38,70 @@ def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[
 
     The loop keeps `close` alive. Nothing runs if the loop is only dropped, or closed in a forked child.
     """
-    hook = loop.close
-    if not isinstance(hook, _Hook) or hook not in _hooks:
-        hook = _Hook(loop)
-        with suppress(AttributeError):  # a loop without a __dict__ leaves its sockets to the garbage collector
-            loop.close = hook  # type: ignore[method-assign]
+    hook = _hook_of(loop)
+    if hook is None:
+        return _when_tasks_are_cancelled(loop, close)
     hook.closers[close] = None
     return partial(hook.closers.pop, close, None)
+
+
+def cancel_before_close(future: _Future) -> _Future:
+    """Return a task or future, which will be cancelled if it is still pending when the program closes its loop."""
+    hook = _hook_of(future.get_loop())
+    if hook is not None:
+        hook.pending[future] = None
+        future.add_done_callback(hook.pending.pop)
+    return future
+
+
+class News:
+    """Wakes waiting tasks. Unlike an `asyncio.Event`, it belongs to no loop, and keeps no waiter of a closed loop."""
+
+    def __init__(self) -> None:
+        self._waiters: dict[asyncio.Future[None], None] = {}
+
+    async def wait(self) -> None:
+        """Wait for the next `wake`."""
+        waiter = cancel_before_close(asyncio.get_running_loop().create_future())
+        self._waiters[waiter] = None
+        try:
+            await waiter
+        finally:
+            del self._waiters[waiter]
+
+    def wake(self) -> None:
+        """Wake the tasks that wait now."""
+        settle(list(self._waiters), None)
+
+
+def _when_tasks_are_cancelled(
+    loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]
+) -> Callable[[], object]:
+    """Do what `before_close` does, on a loop that cancels its tasks before it ends."""
+
+    async def wait() -> None:
+        try:
+            await is_needless
+        finally:
+            if is_needless.cancelled():
+                await close()
+
+    is_needless = loop.create_future()
+    create_task(wait(), name="close connections", context=Context(), loop=loop)
+    return partial(settle, [is_needless], None)
+
+
+def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook | None:
+    """Return a loop's hook, which is installed at its first use. Return None if a hook could not run that loop."""
+    hook = loop.close
+    if isinstance(hook, _Hook) and hook in _hooks:
+        return hook
+    if not is_known(loop) and type(loop).run_forever is not asyncio.BaseEventLoop.run_forever:
+        return None
+    hook = _Hook(loop)
+    with suppress(AttributeError):  # a loop without a __dict__ leaves its sockets to the garbage collector
+        loop.close = hook  # type: ignore[method-assign]
+    return hook
 
 
 class _Hook:
@@ -39,15 +109,19 @@ class _Hook:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.closers: dict[Callable[[], Awaitable[None]], None] = {}
+        self.pending: dict[asyncio.Future[Any], None] = {}
         self._loop = loop
         self._close_loop = loop.close
         _hooks.add(self)
 
     def __call__(self) -> None:
         loop = self._loop
+        may_run = self in _hooks and not loop.is_running() and running_loop() is None
         try:
-            if self.closers and self in _hooks and not loop.is_running() and running_loop() is None:
-                closing = create_task(self._close_all(), name="close connections", loop=loop)
+            for _ in range(_ROUNDS):
+                if not may_run or not (self.closers or self.pending):
+                    break
+                closing = create_task(self._end_all(), name="close connections", loop=loop)
                 closing.add_done_callback(lambda _: loop.stop())
                 while not closing.done():  # a `stop` of the program may be pending
                     loop.run_forever()
@@ -56,11 +130,16 @@ class _Hook:
             self._close_loop()
             _hooks.discard(self)
 
-    async def _close_all(self) -> None:
-        while self.closers:
-            close = next(iter(self.closers))
-            del self.closers[close]
-            await close()
+    async def _end_all(self) -> None:
+        # All at once, as `asyncio.run` does: a call that still waited would replace its cancelled dial.
+        if pending := list(self.pending):
+            for future in pending:
+                future.cancel()
+            await asyncio.wait(pending, timeout=_CANCEL_GRACE)
+        for close in list(self.closers):
+            if close in self.closers:
+                del self.closers[close]
+                await close()
 
 
 #: The hooks that may run their loops. The garbage collector removes a hook before it closes a dropped loop.

@@ -7,6 +7,8 @@ is not read. The tasks that the callback has yet to wake do not run either. A ne
 
 `wakeup` and `eager` are the only modules that run tasks inside callbacks, and both ask `may_nest` each time. So must
 any code that takes a function without `await` for one that lets nothing else run.
+
+A loop of an unknown class is treated in the same way. It may set up each step of a task, as trio-asyncio's loop does.
 """
 
 from __future__ import annotations
@@ -16,9 +18,23 @@ from sys import modules
 
 from orbit_lite._runtime.internals import NEST_MARK
 
+_KNOWN_PACKAGES = ("asyncio", "uvloop", "orbit_lite")
+#: For speed: the classes for which `is_known` has held.
+_known_classes: set[type] = set()
+
+
+def is_known(loop: AbstractEventLoop) -> bool:
+    """Return whether the loop's own class is asyncio's, uvloop's or ours."""
+    if type(loop).__module__.partition(".")[0] not in _KNOWN_PACKAGES:
+        return False
+    _known_classes.add(type(loop))
+    return True
+
 
 def may_nest(loop: AbstractEventLoop) -> bool:
-    """Return whether code that runs on this loop may run it again."""
+    """Return whether code that runs on this loop may run it again, or the loop is unknown."""
+    if type(loop) not in _known_classes and not is_known(loop):
+        return True
     # The import counts, too: a task may call `apply` and run the loop in one step, when it is too late to ask.
     if "nest_asyncio" in modules:
         return isinstance(loop, BaseEventLoop)  # it refuses other loops, such as uvloop

@@ -65,6 +65,7 @@ class Login:
     def __init__(self, config: EtcdConfig) -> None:
         self._config = config
         self._lock = asyncio.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None  # to which the lock belongs
         self._password = config.password
         self._refusal, self._refused_until = "", -inf
         #: When the next call must `renew` first, in monotonic seconds.
@@ -83,6 +84,9 @@ class Login:
 
     async def renew(self, channel: PooledChannel, timeout: float) -> None:
         """Get a new token if it is due. Concurrent calls share one, since etcd takes long to check a password."""
+        if self._loop is not asyncio.get_running_loop():
+            self._loop = asyncio.get_running_loop()
+            self._lock = asyncio.Lock()
         try:
             async with asyncio.timeout(timeout), self._lock:
                 if time.monotonic() >= self.renew_at:

@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
 from orbit_lite._runtime.host import resolve_if_threadless
+from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import create_task
 
 #: Seconds before the next address of a name is tried in parallel (RFC 8305 §5).
@@ -30,6 +31,13 @@ class SocketAddress(NamedTuple):
     target: tuple[Any, ...]
 
 
+async def _look_up(host: str | None, port: int | None) -> Sequence[tuple[Any, ...]]:
+    try:
+        return await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    except RuntimeError:  # executors take no work once the main thread has ended, as in an `atexit` handler
+        return socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+
+
 class _Lookup:
     """A lookup that no caller has got the result of. Its timer keeps it in `_lookups`."""
 
@@ -37,8 +45,7 @@ class _Lookup:
         loop = asyncio.get_running_loop()
         self._key = key
         self._timer = loop.call_later(KEPT_TIME, self.forget, context=Context())
-        work = loop.getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        self.task = create_task(work, name=f"look up {host}", context=Context())
+        self.task = cancel_before_close(create_task(_look_up(host, port), name=f"look up {host}", context=Context()))
         self.task.add_done_callback(self._forget_failure)
 
     def _forget_failure(self, _: object) -> None:

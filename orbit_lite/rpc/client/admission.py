@@ -16,6 +16,7 @@ from contextvars import Context
 from math import inf
 from time import monotonic
 
+from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.errors import BreakerOpen, LoadShed, OrbitError, OverloadedError
 from orbit_lite.rpc.client.assignment import MAX_WAITING
 from orbit_lite.rpc.client.breaker import Breaker, is_fault
@@ -88,7 +89,7 @@ class Admission:
             raise LoadShed(f"{problem} {monotonic() - now:.1f} s for its turn", peer=self._url) from None
 
     async def _wait(self) -> None:
-        place = asyncio.get_running_loop().create_future()
+        place = cancel_before_close(asyncio.get_running_loop().create_future())
         self.line[place] = None
         self._advance()
         try:

@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from orbit_lite import _compat
+from orbit_lite._runtime.loop_hooks import News, cancel_before_close
 from orbit_lite.background import create_task
 from orbit_lite.backoff import Backoff, Redial
 from orbit_lite.errors import ConnectError, OrbitError, Status
@@ -139,6 +140,7 @@ class Channel(CallMethods):
         self._errno: int | None = None  # of the last dial
         self._is_reachable = True
         self._dialling: asyncio.Task[Connection] | None = None
+        self._dial_ended = News()
         self._closed = False
         self.target = Target(
             self.endpoint,
@@ -289,11 +291,11 @@ class Channel(CallMethods):
         if self._dialling is None:
             # The dial runs in its own context, since the connection outlives the call that caused it.
             self._dialling = create_task(self._dial(delay), name=f"dial {self.endpoint}", context=Context())
-            self._dialling.add_done_callback(self._dialled)
+            cancel_before_close(self._dialling).add_done_callback(self._dialled)
         dialling = self._dialling
-        await asyncio.wait([dialling])  # cancelling this wait does not cancel the dial, which others may need
-        if dialling.cancelled():
-            raise self._closed_error()
+        await self._dial_ended.wait()  # cancelling this wait does not cancel the dial, which others may need
+        if dialling.cancelled():  # by `close`, or by `asyncio.run`, whose cancelled tasks may still make calls
+            return self._connection or await self._connect()
         if isinstance(failure := dialling.exception(), ConnectError):
             raise self._dial_error(failure.message) from failure  # a new one for each waiting call
         return dialling.result()
@@ -308,6 +310,7 @@ class Channel(CallMethods):
 
     def _dialled(self, task: asyncio.Task[Connection]) -> None:
         self._dialling = self._errno = None
+        self._dial_ended.wake()
         if task.cancelled():
             return
         if (error := task.exception()) is None:

@@ -10,7 +10,6 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextvars import Context
 from dataclasses import dataclass, replace
 from time import monotonic
 from types import TracebackType
@@ -19,7 +18,8 @@ from weakref import WeakSet, WeakValueDictionary
 
 from orbit_lite import _compat
 from orbit_lite._compat import old_calls
-from orbit_lite.background import create_task
+from orbit_lite._runtime.loop_hooks import cancel_before_close
+from orbit_lite.background import Tasks
 from orbit_lite.config import Duration, limit_of
 from orbit_lite.errors import ConnectError, OrbitError
 from orbit_lite.rpc.client.channel import Channel
@@ -108,6 +108,7 @@ class ConnectionPool:
         self._forgotten_requests = self._forgotten_errors = 0  # so that the totals do not fall
         self._swept_at = monotonic()
         self._reserved: WeakSet[Channel] = WeakSet()  # the connection of a channel in use keeps it here
+        self._tasks = Tasks()
         self._cleaner: asyncio.Task[None] | None = None
         self._unwanted: set[PoolEndpoint] = set()
         self._dropper: asyncio.Task[None] | None = None
@@ -238,7 +239,7 @@ class ConnectionPool:
                 interceptors=self._interceptors,
                 tracing=self.tracing,
             )
-            known.on_wanted = self._recall
+            known.on_wanted = self._wanted
             known.dialer.load = self._load
             known.target._set_metadata(self._metadata_for(endpoint, True))
             known.dialer.on_quiet = lambda: self._on_quiet(endpoint.url)
@@ -251,6 +252,14 @@ class ConnectionPool:
                 self._forgotten[url] = self._endpoints.pop(url)
                 self._forgotten_requests += known.stats.requests
                 self._forgotten_errors += known.stats.errors
+
+    def _wanted(self, known: PoolEndpoint) -> None:
+        """Prepare for a call that needs a connection. Resume the upkeep that has ended with an earlier event loop."""
+        self._recall(known)
+        if self._cleaner is not None:
+            self.start_background_tasks()
+        if self._unwanted:
+            self._start_dropper()
 
     def _recall(self, known: PoolEndpoint) -> None:
         """Know an endpoint again if it was forgotten."""
@@ -265,8 +274,11 @@ class ConnectionPool:
     def let_go(self, known: PoolEndpoint) -> None:
         """Close and forget an endpoint after its running calls, unless somebody else uses it."""
         self._unwanted.add(known)
+        self._start_dropper()
+
+    def _start_dropper(self) -> None:
         if not self.is_closed and (self._dropper is None or self._dropper.done()):
-            self._dropper = create_task(self._drop_unwanted(), name="drop endpoints", context=Context())
+            self._dropper = cancel_before_close(self._tasks.spawn(self._drop_unwanted(), "drop endpoints"))
 
     def unpin(self, endpoint: str) -> None:
         """`let_go` of an endpoint whose channels nobody uses any more. A new `channel` to it keeps it."""
@@ -359,8 +371,8 @@ class ConnectionPool:
 
     def start_background_tasks(self) -> None:
         """Clean up every `cleanup_interval` seconds until `close`. Further calls do nothing."""
-        if self._cleaner is None and not self.is_closed:
-            self._cleaner = create_task(self._clean(), name="pool clean-up")
+        if not self.is_closed and (self._cleaner is None or self._cleaner.done()):
+            self._cleaner = cancel_before_close(self._tasks.spawn(self._clean(), "pool clean-up"))
 
     async def _clean(self) -> None:
         while True:
@@ -377,9 +389,7 @@ class ConnectionPool:
             await self._streams.close()
         for group in list(self.groups):
             await group.close()
-        for task in filter(None, (self._cleaner, self._dropper)):
-            task.cancel()
-            await asyncio.wait([task])
+        await self._tasks.cancel()
         reserved = list(self._reserved)
         for channel in reserved:
             channel.close()

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from orbit_lite._runtime.finalizers import collect_while_stuck
 from orbit_lite._runtime.futures import settle
+from orbit_lite._runtime.loop_hooks import cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, OrbitError, OverloadedError, Status
 from orbit_lite.rpc.client._calls.attempts import RetryRules
@@ -190,7 +191,7 @@ class PoolEndpoint:
         return verdict
 
     async def _wait(self, waiter: Waiter) -> Slot:
-        granted = self._line[waiter] = asyncio.get_running_loop().create_future()
+        granted = self._line[waiter] = cancel_before_close(asyncio.get_running_loop().create_future())
         try:
             self.carry_out()
             collect_while_stuck(self._first_without_stream)
@@ -207,6 +208,7 @@ class PoolEndpoint:
             self.carry_out()
             raise
         finally:
+            granted.cancel()
             del self._line[waiter], granted  # breaks the cycle between a failed future and its error
 
     def _first_without_stream(self) -> object:
@@ -264,7 +266,14 @@ class PoolEndpoint:
         while not self._is_closed and (delay := self.assignment.dial_due(monotonic())) is not None:
             self.assignment.dialling()
             # The dial runs in its own context: neither the connection nor its dial belongs to the first caller.
-            self._dialling.spawn(self._run_dial(delay), f"pool dial {self.endpoint.url}")
+            dial = self._dialling.spawn(self._run_dial(delay), f"pool dial {self.endpoint.url}")
+            cancel_before_close(dial).add_done_callback(self._dialled)
+
+    def _dialled(self, dial: asyncio.Task[None]) -> None:
+        if dial.cancelled():
+            self.assignment.dial_cancelled()
+            if self._line:  # `asyncio.run` has cancelled all tasks, and some of those make calls as they clean up
+                self.carry_out()
 
     async def _run_dial(self, delay: float) -> None:
         if delay:

@@ -12,16 +12,18 @@ import random
 from collections import Counter
 from collections.abc import Callable, Container, Coroutine, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from math import inf
 from time import monotonic
 from typing import Any
 
+from orbit_lite._runtime.loop_hooks import News, cancel_before_close
 from orbit_lite.background import Tasks
 from orbit_lite.errors import ConnectError, Executed
 from orbit_lite.rpc.client.balance.balancer import Balancer
 from orbit_lite.rpc.client.balance.member import Member
 from orbit_lite.rpc.client.balance.outliers import eject_outliers
-from orbit_lite.rpc.client.balance.resolve import TargetLike, locality_of, sources_of
+from orbit_lite.rpc.client.balance.resolve import Source, TargetLike, locality_of, sources_of
 from orbit_lite.rpc.client.balance.rules import Balancing, ServiceConfig
 from orbit_lite.rpc.client.balance.service_config import read_service_config
 from orbit_lite.rpc.client.pool import ConnectionPool
@@ -70,7 +72,7 @@ class EndpointGroup:
         self.name = ", ".join(source.name for source in self._sources)
         self._balancer: Balancer[Member] = Balancer(self.rules, random.random)
         self._sweep_at = -inf
-        self._news = asyncio.Event()
+        self._news = News()
         self._tasks = Tasks()
         self._is_closed = False
         self._update()
@@ -80,6 +82,8 @@ class EndpointGroup:
 
     def pick_now(self, now: float, tried: Container[Member] = ()) -> Member | None:
         """Return the member for a call. If it is None or not ready, continue with `wait`."""
+        while self._unstarted:
+            self._follow(self._unstarted.pop())
         if now >= self._sweep_at:
             self._sweep(now)
         member = self._balancer.pick(now, tried)
@@ -141,10 +145,18 @@ class EndpointGroup:
             self.counts["ejections"] += not member.ejection.is_open
             member.ejection.open(monotonic(), random.random(), at_least=at_least)
 
+    def _follow(self, source: Source) -> None:
+        interval, timeout = self._pool.pool_config.resolve_interval, self._pool.config.connect_timeout
+        task = self.spawn(source.follow(self._update, interval=interval, timeout=timeout), "resolve")
+        task.add_done_callback(partial(self._followed, source))
+
+    def _followed(self, source: Source, task: asyncio.Task[None]) -> None:
+        """Let the next pick start a resolver again that has ended with its event loop."""
+        if task.cancelled() and not self._is_closed:
+            source.problem = ""  # so that calls wait for the resolver's next answer
+            self._unstarted.append(source)
+
     def _sweep(self, now: float) -> None:
-        while self._unstarted:
-            interval, timeout = self._pool.pool_config.resolve_interval, self._pool.config.connect_timeout
-            self.spawn(self._unstarted.pop().follow(self._update, interval=interval, timeout=timeout), "resolve")
         self._sweep_at = now + self.rules.outliers.interval
         for member in eject_outliers(list(self.members.values()), self.rules.outliers, now, random.random):
             self.counts["ejections"] += 1
@@ -174,8 +186,7 @@ class EndpointGroup:
 
     def wake(self) -> None:
         """Let the waiting calls check again."""
-        self._news.set()
-        self._news.clear()
+        self._news.wake()
 
     def refresh(self) -> None:
         """Poll the resolvers soon."""
@@ -183,8 +194,8 @@ class EndpointGroup:
             source.refresh()
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run a task until `close`, without the deadline of the present call."""
-        return self._tasks.spawn(work, name)
+        """Run a task until `close` or the end of the event loop, without the deadline of the present call."""
+        return cancel_before_close(self._tasks.spawn(work, name))
 
     def states(self) -> Counter[str]:
         """Return how many endpoints are ready, ejected, down (or unhealthy), and idle: not dialled yet."""

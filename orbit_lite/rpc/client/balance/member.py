@@ -76,6 +76,14 @@ class Member(Backend):
         if self._dialling is None and not self._watches:
             self.awaited_until = min(self.awaited_until, now + ATTEMPT_DELAY)
             self._dialling = self._group.spawn(self._dial(), f"connect {self.pooled.endpoint}")
+            self._dialling.add_done_callback(self._dialled)
+
+    def _dialled(self, dial: asyncio.Task[None]) -> None:
+        """Let the next call dial again if this dial has ended with its event loop."""
+        if dial is self._dialling and dial.cancelled():
+            self._dialling = None
+            if self.awaited_until > -inf:  # else it was found down, or removed
+                self.awaited_until = inf
 
     async def _dial(self) -> None:
         group, channel = self._group, self.channel

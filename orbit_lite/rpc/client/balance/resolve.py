@@ -95,6 +95,7 @@ class Source:
 
     async def follow(self, changed: Callable[[], None], *, interval: float, timeout: float) -> None:
         """Keep `found` up to date until cancelled. interval: seconds between polls. timeout: seconds for one."""
+        self._is_stale = asyncio.Event()  # an event belongs to one loop
         failures = 0
         while self._resolver is not None:
             try:

@@ -1,0 +1,298 @@
+"""Every client survives the end of its event loop, at whichever step of its calls that comes.
+
+The servers run in the test's loop. The client's loops run in another thread, one after the other.
+"""
+
+import asyncio
+import gc
+import logging
+import ssl
+import time
+from contextlib import AsyncExitStack, aclosing, closing
+from datetime import UTC, datetime
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from orbit_lite import BalancedChannel, Channel, ConnectionPool, OrbitClient, OrbitNode, Server, actor
+from orbit_lite.etcd import Etcd
+from orbit_lite.model import AddressableReference, Commit, NodeId, TransactionId
+from orbit_lite.rpc import PoolConfig, TransportConfig
+from orbit_lite.services import GrpcHealthService, GrpcTransactionMessageSender, HealthClient
+from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
+from orbit_proto.orbit.transactions import TransactionMessageResponse, TransactionServiceBase
+
+pytestmark = [pytest.mark.pypy, pytest.mark.newest, pytest.mark.plain, pytest.mark.uvloop]
+
+PEM = Path(__file__).parents[1] / "rpc" / "localhost.pem"
+NODE = NodeId("n0")
+#: A client that took the end of its loop for a failure would wait this long, and its next call would fail.
+NEVER = 3600.0
+PATIENT = PoolConfig(redial_initial=NEVER, redial_max=NEVER)
+WITH_HEALTH = {"healthCheckConfig": {"serviceName": ""}}
+
+
+class Participant(TransactionServiceBase):
+    async def send_transaction_message(self, request):
+        return TransactionMessageResponse(True)
+
+
+@actor("Bell")
+class Bell:
+    async def ring(self) -> str:
+        return "ding"
+
+
+def checking(channel):
+    return lambda: HealthStub(channel).check(HealthCheckRequest(), timeout=30)
+
+
+async def close_channel(channel):
+    channel.close()
+    await channel.wait_closed()
+
+
+# Each function returns a function that makes a call, one that closes the client, and the client's pool if it has one.
+
+
+def channel(at):
+    client = Channel("127.0.0.1", at.port, redial_initial=NEVER)
+    return checking(client), lambda: close_channel(client), None
+
+
+def channel_with_name_and_tls(at):
+    client = Channel("localhost", at.tls_port, ssl=ssl.create_default_context(cafile=PEM), redial_initial=NEVER)
+    return checking(client), lambda: close_channel(client), None
+
+
+def pool(at):
+    client = ConnectionPool(pool=PATIENT)
+    check = checking(client.channel(at.url))
+
+    async def call():
+        client.start_background_tasks()
+        await check()
+
+    return call, client.close, client
+
+
+def overloaded_pool(at):
+    config = PoolConfig(soft_stream_limit=1, redial_initial=NEVER, redial_max=NEVER)
+    client = ConnectionPool(TransportConfig(max_connections_per_endpoint=2), pool=config)
+    admission = client._endpoint(at.url).admission
+    admission.limit.overloaded(0.0, time.monotonic() + NEVER, 0)
+    admission.limit.value = 2
+    admission.is_active = True
+    return checking(client.channel(at.url)), client.close, client
+
+
+def balanced(at):
+    client = BalancedChannel([at.url, f"localhost:{at.port}"], pool=ConnectionPool(pool=PATIENT))
+    return checking(client), client.pool.close, client.pool
+
+
+def balanced_with_resolver_and_health(at):
+    async def resolve():
+        await asyncio.sleep(0)
+        return [at.url]
+
+    client = BalancedChannel(resolve, service_config=WITH_HEALTH, pool=ConnectionPool(pool=PATIENT))
+    return checking(client), client.pool.close, client.pool
+
+
+def health(at):
+    client = ConnectionPool(pool=PATIENT)
+    health = HealthClient(client.channel(at.url))
+
+    async def call():
+        async with aclosing(health.watch()) as statuses:
+            await anext(statuses)
+        async with aclosing(health._statuses("", NEVER)) as statuses:
+            await anext(statuses)
+
+    return call, client.close, client
+
+
+def sender(at):
+    class Resolver:
+        async def resolve_node(self, _):
+            return at.url
+
+        async def resolve_addressable(self, _):
+            return NODE
+
+    shared = ConnectionPool(pool=PATIENT)
+    client = GrpcTransactionMessageSender(NODE, Resolver(), pool=shared)
+    message = Commit(TransactionId("t1", NODE, datetime(2026, 1, 1, tzinfo=UTC)))
+    return lambda: client.send_message(AddressableReference.of("Bell", "a"), message), shared.close, shared
+
+
+def etcd(at):
+    client = Etcd(at.url, user="shop", password="secret", timeout=30)
+
+    async def call():
+        client._failover.login.reject(client._failover.login.metadata)  # so that concurrent calls share a login
+        await client.get("key")
+
+    return call, client.close, client._failover.pool
+
+
+def orbit_client(at):
+    client = OrbitClient(at.url)
+    return client.actor(Bell, "a").ring, client.close, None
+
+
+def balanced_orbit_client(at):
+    client = OrbitClient([at.url, at.url.replace("127.0.0.1", "localhost")])
+    return client.actor(Bell, "a").ring, client.close, None
+
+
+def end_by_runner(work):
+    return asyncio.run(work)
+
+
+def end_by_close(work):
+    """Close the loop without cancelling its tasks."""
+    loop = asyncio.new_event_loop()
+    with closing(loop):
+        return loop.run_until_complete(work)
+
+
+async def begin_calls(call, turns):
+    """Begin three calls, and return after so many turns of the loop whether they have ended."""
+    calls = [asyncio.create_task(call()) for _ in range(3)]
+    for task in calls:
+        task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        task._log_destroy_pending = False  # a plain `close` abandons the program's own tasks
+    for turn in range(turns):
+        # A pause lets the server answer, so that a call takes few turns. It grows, in case the machine is busy.
+        time.sleep(0.0002 * 1.1**turn)  # noqa: ASYNC251
+        await asyncio.sleep(0)
+    return all(task.done() for task in calls)
+
+
+def assert_nothing_is_counted(pool):
+    for known in pool._endpoints.values():
+        counts = known.open_calls, known.assignment.dials, known.admission.limit.in_flight, known.stats.dial_failures
+        assert counts == (0, 0, 0, 0)
+        assert not known.dialer.connections
+
+
+def end_loops_at_each_step(make_client, end):
+    """Return how many steps the calls have."""
+    turns, have_ended = 0, False
+    while not have_ended:
+        call, close, pool = make_client()
+        for _ in range(2):  # the client's first loop, and a later one
+            have_ended = end(begin_calls(call, turns))
+            if pool is not None:
+                assert_nothing_is_counted(pool)
+            end(asyncio.wait_for(call(), 30))
+        end(close())
+        turns += 1
+    return turns
+
+
+@pytest.fixture
+async def servers():
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(PEM)
+    async with AsyncExitStack() as stack:
+        plain = await stack.enter_async_context(Server([GrpcHealthService(), Participant()]))
+        secure = await stack.enter_async_context(Server([GrpcHealthService()]))
+        await plain.start("127.0.0.1", 0)
+        await secure.start("127.0.0.1", 0, ssl=context)
+        yield SimpleNamespace(port=plain.port, tls_port=secure.port, url=f"http://127.0.0.1:{plain.port}")
+
+
+@pytest.fixture(params=[end_by_runner, end_by_close])
+def survives(request, caplog):
+    async def check(make_client, at):
+        turns = await asyncio.to_thread(end_loops_at_each_step, lambda: make_client(at), request.param)
+        assert turns > 5
+        gc.collect()
+        assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+    return check
+
+
+@pytest.mark.parametrize(
+    "make_client",
+    [
+        channel,
+        pool,
+        *(
+            pytest.param(make_client, marks=pytest.mark.slow)
+            for make_client in (
+                channel_with_name_and_tls,
+                overloaded_pool,
+                balanced,
+                balanced_with_resolver_and_health,
+                health,
+                sender,
+            )
+        ),
+    ],
+)
+async def test_a_client_of_a_server_survives(servers, survives, make_client):
+    await survives(make_client, servers)
+
+
+@pytest.mark.slow
+async def test_the_client_of_etcd_survives(etcd_url, survives):
+    await survives(etcd, SimpleNamespace(url=etcd_url))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("make_client", [orbit_client, balanced_orbit_client])
+async def test_the_client_of_a_node_survives(survives, make_client):
+    async with OrbitNode(port=0, actors=[Bell]) as node:
+        await survives(make_client, SimpleNamespace(url=f"http://127.0.0.1:{node.server.port}"))
+
+
+async def test_a_resolver_is_followed_in_each_loop(servers):
+    answers = iter(["127.0.0.1:1", servers.url])
+    client = BalancedChannel(lambda: next(answers), pool=ConnectionPool(pool=PoolConfig(resolve_interval=NEVER)))
+
+    async def resolve_and_list():
+        client._group.pick_now(time.monotonic())
+        await asyncio.sleep(0)
+        return [endpoint.port for endpoint in client._group.members]
+
+    for port in 1, servers.port:
+        assert await asyncio.to_thread(asyncio.run, resolve_and_list()) == [port]
+    await client.pool.close()
+
+
+@pytest.mark.parametrize("make_client", [channel, pool, balanced])
+async def test_a_task_that_the_end_of_the_loop_has_cancelled_may_make_a_last_call(servers, make_client):
+    call, close, _ = make_client(servers)
+    replies = []
+
+    async def work():
+        try:
+            await call()
+        finally:
+            replies.append(await call())
+
+    async def main():
+        task = asyncio.create_task(work())
+        await asyncio.sleep(0)
+        return task
+
+    await asyncio.to_thread(asyncio.run, main())
+    assert len(replies) == 1
+    await close()
+
+
+async def test_a_pool_gives_no_call_a_connection_that_was_idle_while_its_loop_rested(servers):
+    def invoke_twice():
+        client = ConnectionPool(pool=PoolConfig(max_idle=0.05))
+        with asyncio.Runner() as runner:
+            for _ in range(2):
+                runner.run(checking(client.channel(servers.url))())
+                time.sleep(0.06)
+        return client.stats.endpoints[0].dials
+
+    assert await asyncio.to_thread(invoke_twice) == 2
