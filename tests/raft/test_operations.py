@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
+from orbit_lite.errors import NetworkError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import ChangeRefused, NotLeader, ProposalLost, TransferFailed
+from orbit_lite.testing.network import MemoryTransport
 from tests.raft.test_consensus_faults import NAMES, PATIENCE, in_virtual_time
 
 
@@ -42,6 +44,26 @@ async def test_removals_at_the_same_time_are_checked_one_after_the_other(lab):
     outcomes = await asyncio.gather(*(leader.remove_node(node.node_id) for node in alive), return_exceptions=True)
     assert {type(outcome) for outcome in outcomes} == {type(None), ChangeRefused}
     await leader.propose("data", b"x")
+
+
+def test_a_voter_that_takes_no_entries_does_not_count(monkeypatch):
+    send = MemoryTransport.send_append_entries
+
+    async def removal(lab):
+        async def lose_entries(transport, target, request):
+            if request.entries and target == stalled.node_id:
+                raise NetworkError("too large")
+            return await send(transport, target, request)
+
+        leader = await lab.start()
+        stalled, healthy = lab.followers()
+        monkeypatch.setattr(MemoryTransport, "send_append_entries", lose_entries)
+        await leader.propose("data", b"x")
+        await asyncio.sleep(5 * PATIENCE)
+        with pytest.raises(ChangeRefused, match="takes no entries"):
+            await leader.remove_node(healthy.node_id)
+
+    in_virtual_time(removal)()
 
 
 @in_virtual_time
