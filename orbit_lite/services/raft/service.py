@@ -21,8 +21,10 @@ from orbit_lite.model import LiteCommand, NodeId, RaftCommand
 from orbit_lite.raft import ClusterMismatch, NotLeader, ProposalDropped, RaftConsensus, Request, WipedNode
 from orbit_lite.raft.core.follower import NOTICE
 from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_name
-from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, current_call
+from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, Unimplemented, current_call
+from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.services.callers import check_name, check_voter
+from orbit_lite.services.raft._grpclib import for_both_servers
 from orbit_lite.services.raft._streams import APPEND, SUBMIT, Reply, Sender, load_append, load_proposal
 from orbit_lite.services.raft.links import IDENTIFY, MAX_RAFT_MESSAGE
 from orbit_lite.services.streaming import ClosingService
@@ -40,7 +42,7 @@ _log = logging.getLogger("orbit_lite.services")
 
 
 def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_only: Container[str] = ()) -> list[Any]:
-    """Return the services for a Server.
+    """Return the services for a Server, or for grpclib's, where they are slower.
 
     require_identity: refuse peers that do not identify themselves. False is for tests: any gRPC client can then pretend
     to be a node, and a node that lost its store is not noticed. voters_only: state machines to which only peers with
@@ -69,8 +71,8 @@ class _Gate:
         return await self.node.handle(request, transfer=transfer)
 
     def guard(self, call: CallContext) -> None:
-        """Refuse the call unless a member made it. Raises ClusterMismatch, WipedNode."""
-        if not self._require_identity:
+        """Refuse the call unless a member made it, or it only asks who answers. Raises ClusterMismatch, WipedNode."""
+        if not self._require_identity or call.method == IDENTIFY:
             return
         try:
             self.node.admit(*self._introduced(call))
@@ -145,6 +147,9 @@ class _ConsensusService(consensus.RaftConsensusBase):
     def __guard__(self, call: ServerCall[Any, Any]) -> None:
         self._gate.guard(call.context)
 
+    def __mapping__(self) -> dict[str, Any]:
+        return for_both_servers(super().__mapping__(), self._gate.guard)
+
     async def request_vote(self, vote_request_proto: consensus.VoteRequestProto) -> consensus.VoteResponseProto:
         request = VoteRequestConverter.from_proto(vote_request_proto)
         return VoteResponseConverter.to_proto(await self._gate.ask(request, request.candidate_id))
@@ -162,16 +167,18 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
         self._gate = gate
 
     def __guard__(self, call: ServerCall[Any, Any]) -> None:
-        if call.method.path != IDENTIFY:
-            self._gate.guard(call.context)
+        self._gate.guard(call.context)
 
     def __mapping__(self) -> dict[str, Any]:
         mapping = super().__mapping__()
         stream = mapping["/orbit.lite.RaftPeer/Replicate"]._replace(request_type=bytes, reply_type=bytes)
-        return mapping | dict.fromkeys((APPEND, SUBMIT), stream._replace(func=self._serve))
+        mapping |= dict.fromkeys((APPEND, SUBMIT), stream._replace(func=self._serve))
+        return for_both_servers(mapping, self._gate.guard)
 
     async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
         """Serve a stream. A caller may lose its place in the cluster meanwhile, so each request is checked."""
+        if not isinstance(call, ServerCall):
+            raise Unimplemented("grpclib's server carries only protobuf: make a call for each request")
         call.may_be_left = call._is_standing = True
         await call.send_initial_metadata()
         node, is_append, checked = self._gate.node, call.method.path == APPEND, None
@@ -273,7 +280,12 @@ class RaftServer:
 
 
 async def start_raft_server(
-    consensus: RaftConsensus, address: str, *, require_identity: bool = True, services: Sequence[Any] = ()
+    consensus: RaftConsensus,
+    address: str,
+    *,
+    require_identity: bool = True,
+    services: Sequence[Any] = (),
+    ssl: TlsLike | None = None,
 ) -> RaftServer:
     """Serve a node's Raft, and return once the server listens.
 
@@ -283,6 +295,7 @@ async def start_raft_server(
     Args:
         address: `host:port`. The port 0 chooses a free port.
         services: further services to serve on the same port.
+        ssl: as for `Server.start`. Give the transports a `pool` with TLS, too.
     """
     host, colon, port = address.rpartition(":")
     try:
@@ -295,7 +308,7 @@ async def start_raft_server(
         config=ServerConfig(max_message_size=MAX_RAFT_MESSAGE),
     )
     name = host.strip("[]")
-    await server.start(name, number)
+    await server.start(name, number, ssl=ssl)
     return RaftServer(server, f"{host}:{server.port}")
 
 
