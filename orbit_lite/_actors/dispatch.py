@@ -256,7 +256,7 @@ class Dispatcher:
             self._scheduled += 1
         is_spared = timeout is not None and has_spare_time(request, timeout) and current_waits.get() is None
         if is_spared and timeout and not self._coordinates(request):
-            waits = Waits()
+            waits = Waits(reference.addressable_type)
             current_waits.set(waits)
             if request.transaction is None:  # else only the coordinator sees the waits of its calls
                 timeout = max(timeout - SPARE, self._time_limit(reference))

@@ -12,6 +12,7 @@ from hashlib import sha256
 
 from orbit_lite._values.arguments import split_stamps
 from orbit_lite._values.changes.stamps import BLANK
+from orbit_lite.model.records import is_scheduled
 
 _KEYED = re.compile(r"(=[0-9a-f]{32}):[0-9a-f]{32}")
 
@@ -29,6 +30,11 @@ def call_digest(method: str, arguments: str | bytes) -> str:
 def origin_of(call_id: str) -> str:
     """Return the key of the accepted work that has caused a call, with which its id begins; empty: none has."""
     return call_id[:32] if call_id[32:33] == "/" else ""
+
+
+def is_from_accepted_work(call_id: str) -> bool:
+    """Return whether the id is that of a scheduled call, or of a call that a step or a scheduled call has caused."""
+    return bool(origin_of(call_id)) or is_scheduled(call_id)
 
 
 def key_mark(call_id: str) -> str | None:

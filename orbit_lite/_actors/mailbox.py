@@ -31,12 +31,11 @@ from collections.abc import Iterator
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any, Final
 
-from orbit_lite._actors.idempotency import origin_of
+from orbit_lite._actors.idempotency import is_from_accepted_work
 from orbit_lite._actors.system_methods import SystemMethods
 from orbit_lite.errors import InternalError, OverloadedError, quote
 from orbit_lite.model import TransactionContext
 from orbit_lite.model.participation import PROTECTED
-from orbit_lite.model.records import is_scheduled
 
 if TYPE_CHECKING:
     from orbit_lite._actors.call import ActorCall
@@ -170,8 +169,7 @@ class Mailbox:
         """Return whether a call neither comes from accepted work, nor drives, awaits or stops such work."""
         if call.is_accepted or self._system_methods.serves_accepted_work(call.method):
             return False
-        call_id = call.identify()
-        return not (origin_of(call_id) or is_scheduled(call_id))
+        return not is_from_accepted_work(call.identify())
 
     def withdraw(self, call: ActorCall) -> bool:
         """Remove a waiting call. Return False if it was not waiting."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import builtins
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context, ContextVar
@@ -16,10 +17,9 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.idempotency import origin_of
+from orbit_lite._actors.idempotency import is_from_accepted_work
 from orbit_lite.errors import Executed, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText
-from orbit_lite.model.records import is_scheduled
 
 #: Those of the accepted work to which the running code belongs.
 current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default=None)
@@ -38,17 +38,15 @@ PRESUMED_DEADLOCK = 3_600.0
 
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
     """Return whether another node has added `SPARE` to a call's limit. An inherited deadline may have cut some off."""
-    return timeout > SPARE / 2 and bool(
-        request.transaction or origin_of(request.call_id) or is_scheduled(request.call_id)
-    )
+    return timeout > SPARE / 2 and (request.transaction is not None or is_from_accepted_work(request.call_id))
 
 
 class Probes:
     """Bounds the probes of one actor system: the questions to other nodes whether a call waits there."""
 
     def __init__(self) -> None:
-        #: The attempts whose calls waited at the last look.
-        self.waiting: set[Waits] = set()
+        #: By `Waits.actor_type`, the number of attempts whose calls waited at the last look.
+        self.waiting = Counter[str]()
         self._slots = asyncio.Semaphore(_MAX_PROBES)
 
     async def ask(self, probe: Callable[[], Awaitable[bool]], patience: float) -> bool:
@@ -77,6 +75,7 @@ class Waits:
     """The calls of one attempt at accepted work. `close` must follow.
 
     Args:
+        actor_type: the type to whose backlog the attempt belongs while it waits.
         limit: the attempt's own time limit, if any.
         seconds: the length of that limit.
     """
@@ -86,6 +85,7 @@ class Waits:
         "_pause",
         "_probes",
         "_timer",
+        "actor_type",
         "calls",
         "has_failed_request",
         "has_met_outage",
@@ -93,12 +93,13 @@ class Waits:
         "limits",
     )
 
-    def __init__(self, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
+    def __init__(self, actor_type: str, limit: asyncio.Timeout | None = None, seconds: float | None = None) -> None:
+        self.actor_type = actor_type
         self.limits = [] if limit is None else [limit]  # and those of its running transactions
         self._pause = _MAX_PAUSE if seconds is None else min(seconds / _LOOKS, _MAX_PAUSE)
         self.calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
         self._timer: asyncio.TimerHandle | None = None
-        self._probes: Probes | None = None  # once it has been among their `waiting`
+        self._probes: Probes | None = None  # while it counts among their `waiting`
         self._extended = 0.0  # seconds that were given back
         self.is_closed = False
         #: Whether a request of the attempt has met an outage of the database; see `calls.outages`.
@@ -156,11 +157,15 @@ class Waits:
         self._timer = None
         if self.calls:
             self._look_later(detector, now)
+        self._leave_backlog()
         if self.calls and (has_waited or away):
             self._probes = detector.probes
-            self._probes.waiting.add(self)
-        else:
-            detector.probes.waiting.discard(self)
+            self._probes.waiting[self.actor_type] += 1
+
+    def _leave_backlog(self) -> None:
+        if self._probes is not None:
+            self._probes.waiting[self.actor_type] -= 1
+            self._probes = None
 
     async def _waits_elsewhere(self, call: ActorCall, detector: Detector, next_look: float) -> bool:
         if call.is_over or not (call.away or call.awaited):
@@ -197,8 +202,7 @@ class Waits:
         self.is_closed = True
         self.limits = []
         self.calls.clear()
-        if self._probes is not None:
-            self._probes.waiting.discard(self)
+        self._leave_backlog()
         if self._timer is not None:
             self._timer.cancel()
 

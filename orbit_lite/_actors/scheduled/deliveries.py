@@ -281,7 +281,8 @@ class Deliveries:
         update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
         treatment = self._treatment_of(actor, call)
         admission = self._for_drivers if treatment.is_driver else self._for_methods
-        waits = Waits()
+        target = actor_from_text(call.target)
+        waits = Waits(target.addressable_type)
         current_waits.set(waits)
         try:
             if treatment.parked_as and not call.attempts:
@@ -299,7 +300,7 @@ class Deliveries:
                 update = planned
                 await self._journal.update(update)
             request = InvocationRequest(
-                actor_from_text(call.target),
+                target,
                 call.method,
                 call.arguments,
                 call_id=delivery_id(call.number, call.due_ms, call.attempts),

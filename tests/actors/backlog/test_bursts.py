@@ -189,8 +189,9 @@ async def test_only_a_backlog_refuses_launches_and_those_never_run(orbit, monkey
     # Rounds take no virtual time, so let the node remember long rounds.
     monkeypatch.setattr(pacing, "_WEIGHT", 0)
     intake = orbit.system._workflows.engine.intake
-    intake._launches._mean_round = 1
     intake.strain._ends = float("inf")
+    await orbit.launch(orbit.actor(Order, "second").buy, "function", 0)
+    intake._launches["Order"]._mean_round = 1
 
     launches = [orbit.launch(orbit.actor(Order, f"new {n}").buy, "call", 0, None, 1) for n in range(30)]
     ends = await asyncio.gather(*launches, return_exceptions=True)

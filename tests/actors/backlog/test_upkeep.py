@@ -54,8 +54,20 @@ class Order:
         await self.context.step("take", self.context.actor(Stock, 0).take)
 
     @workflow
+    async def fetch(self, _: int) -> None:
+        async def take() -> None:
+            await self.context.actor(Stock, 0).take()
+
+        await self.context.step("take", take)
+
+    @workflow
     async def nap(self, _: int) -> None:
         await asyncio.sleep(30)
+
+
+@actor("Return")
+class Return(Order):
+    """Another type, whose runs wait for the same stock."""
 
 
 @pytest.fixture(autouse=True)
@@ -80,7 +92,7 @@ def _count_upkeep(monkeypatch):
 
 @pytest.fixture
 def node():
-    return MemoryNode(actors=[Stock, Order])
+    return MemoryNode(actors=[Stock, Order, Return])
 
 
 @pytest.fixture
@@ -88,8 +100,8 @@ def cluster():
     return MemoryCluster(actors=[Stock, Order])
 
 
-async def launch(orbit, method, numbers):
-    launches = (orbit.launch(getattr(orbit.actor(Order, number), method), number) for number in numbers)
+async def launch(orbit, method, numbers, cls=Order):
+    launches = (orbit.launch(getattr(orbit.actor(cls, number), method), number) for number in numbers)
     return await asyncio.gather(*launches)
 
 
@@ -184,6 +196,22 @@ async def test_launches_get_the_same_share_of_a_fast_and_a_slow_node(node, secon
     await launch(node, "nap", range(200, 220))
     busy.cancel()
     assert 40 * 20 <= counts["rounds"] <= 60 * 20
+
+
+@pytest.mark.parametrize("method", ["buy", "fetch"], ids=["steps wait", "their calls wait"])
+@virtual_time
+async def test_a_backlog_slows_only_the_launches_of_its_own_type(node, method):
+    await launch(node, "work", range(120), Return)  # many runs are no backlog
+    await launch(node, method, range(120))
+    await launch(node, method, range(200, 220), Return)
+    await asyncio.sleep(7)
+    busy = asyncio.create_task(keep_loop_busy(0.015))
+    slowed = asyncio.create_task(launch(node, "nap", range(300, 310)))
+    await launch(node, "nap", range(300, 350), Return)
+    assert counts["rounds"] < 50
+    await slowed
+    busy.cancel()
+    assert counts["rounds"] > 200
 
 
 @virtual_time

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+from collections import Counter
 from collections.abc import Callable
 
 from orbit_lite._actors.backlog.admission import Admission
@@ -63,13 +64,15 @@ class Engine:
         self.effects = KeptEffects(lambda: self.runners.others is not None and self.has_runners())
         self.suspects = Suspects()
         self.recoveries = Recoveries(deadlocks.node_id)
-        self.intake = Intake(lambda: self.backlog)
+        self.intake = Intake(lambda: self.backlog, self._backlog_of)
         #: Differs wherever the code of the workflows may.
         self.deploy = secrets.token_hex(4)
         #: Admits the steps that need a turn of their own actor.
         self.turns = Admission(1, 1)
         #: Admits the steps that lock another actor.
         self.locks = Admission(4, 8)
+        #: By the actor type of their runs, how many steps wait for either admission.
+        self.waiting_steps = Counter[str]()
         #: How many steps wait for actors or use them.
         self.cluster_steps = 0
         #: The types and methods of which the log has said that runs wait behind them.
@@ -79,4 +82,7 @@ class Engine:
     @property
     def backlog(self) -> int:
         """How many steps and scheduled calls wait in memory for an actor."""
-        return self.turns.waiting + self.locks.waiting + len(self.deadlocks.probes.waiting)
+        return self.turns.waiting + self.locks.waiting + self.deadlocks.probes.waiting.total()
+
+    def _backlog_of(self, actor_type: str) -> int:
+        return self.waiting_steps[actor_type] + self.deadlocks.probes.waiting[actor_type]

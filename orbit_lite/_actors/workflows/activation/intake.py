@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from orbit_lite._actors.backlog.pacing import PacedLine, Strain
 from orbit_lite._actors.call import ActorCall
+from orbit_lite._actors.idempotency import is_from_accepted_work
 from orbit_lite.errors import OverloadedError
 from orbit_lite.model.records import UPKEEP, is_scheduled
 
@@ -32,41 +34,57 @@ def is_upkeep(call: ActorCall) -> bool:
 
 
 class Intake:
-    """The two lines of one actor system, for launches and for upkeep.
+    """The lines of one actor system: one for the launches of each actor type, and one for all upkeep.
+
+    A further run lengthens the backlog of its own type, so only that backlog holds its launch back.
 
     Args:
         backlog: returns how many steps and calls wait in memory.
+        backlog_of: returns how many of them belong to an actor type.
     """
 
-    def __init__(self, backlog: Callable[[], int]) -> None:
+    def __init__(self, backlog: Callable[[], int], backlog_of: Callable[[str], int]) -> None:
         self._backlog = backlog
+        self._backlog_of = backlog_of
         self.strain = Strain()
-        self._launches = PacedLine(self._launch_rounds)
+        #: By actor type, once a launch of that type has had to wait.
+        self._launches: dict[str, PacedLine] = {}
         self._upkeep = PacedLine(self._upkeep_rounds)
 
     def delays_launch(self, call: ActorCall) -> bool:
         """Return whether a launch must wait. Accepted work needs its launches to end, and a transaction holds locks."""
-        if call.is_accepted or call.transaction is not None:
+        if call.is_accepted or call.transaction is not None or is_from_accepted_work(call.id):
             return False
-        return bool(self._launches.waiting) or self._is_busy()
+        actor_type = call.reference.addressable_type
+        line = self._launches.get(actor_type)
+        if line is not None and line.waiting:
+            return True
+        return self._launch_rounds(actor_type) > 0
 
     async def admit_launch(self, call: ActorCall) -> None:
         """Let a launch wait for at most half of its time. Raises OrbitError: it is not executed."""
+        actor_type = call.reference.addressable_type
+        if actor_type not in self._launches:
+            self._launches[actor_type] = PacedLine(partial(self._launch_rounds, actor_type))
         patience = (call.deadline - asyncio.get_running_loop().time()) / 2
-        if not await self._launches.wait(call, patience) and self._backlog() >= _LONG_BACKLOG:
-            raise OverloadedError(f"{call} was not executed: {self._backlog()} steps and calls wait on its node")
+        if await self._launches[actor_type].wait(call, patience):
+            return
+        backlog = self._backlog_of(actor_type)
+        if backlog >= _LONG_BACKLOG:
+            raise OverloadedError(f"{call} was not executed: {backlog} steps and calls of its type wait on its node")
 
     async def admit_upkeep(self, call: ActorCall) -> None:
         """Let a call for which `is_upkeep` holds wait. Raises OrbitError: it is not executed."""
         await self._upkeep.wait(call)
 
-    def _is_busy(self) -> bool:
-        return self.strain.is_on() or self._backlog() >= _LONG_BACKLOG
+    def _is_busy(self, backlog: int) -> bool:
+        return self.strain.is_on() or backlog >= _LONG_BACKLOG
 
-    def _launch_rounds(self) -> int:
-        if not self._is_busy():
+    def _launch_rounds(self, actor_type: str) -> int:
+        backlog = self._backlog_of(actor_type)
+        if not self._is_busy(backlog):
             return 0
-        return min(_ROUNDS + self._backlog() // _WAITING_PER_ROUND, _MAX_LAUNCH_ROUNDS)
+        return min(_ROUNDS + backlog // _WAITING_PER_ROUND, _MAX_LAUNCH_ROUNDS)
 
     def _upkeep_rounds(self) -> int:
-        return _ROUNDS if self._is_busy() else 0
+        return _ROUNDS if self._is_busy(self._backlog()) else 0

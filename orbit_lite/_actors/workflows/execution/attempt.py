@@ -173,7 +173,7 @@ class StepAttempt(ABC):
         host.engine.launchers.enter(run.launcher)
         current_workflow.set(host.turns)
         self._limit = asyncio.Timeout(None)
-        self.waits = StepWaits(self._limit, self._step.timeout)
+        self.waits = StepWaits(host.reference.addressable_type, self._limit, self._step.timeout)
         self.waits.on_key_read = request.note_key_read
         holder = slot_holder(request, run)
         if holder.ticket or holder.parent:

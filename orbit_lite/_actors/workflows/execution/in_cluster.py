@@ -107,12 +107,16 @@ class _ClusterAttempt(StepAttempt):
     async def _admit(self) -> bool:
         """Wait for the next slot, and return whether the step may begin. Raises OverloadedError."""
         self._waits_for_slot_of = self._slots.wanted or self._slots.own
+        waiting_steps = self._host.engine.waiting_steps
+        actor_type = self._host.reference.addressable_type
+        waiting_steps[actor_type] += 1
         try:
             await self._slots.enter()
         except OverloadedError:
             self._is_put_off = True
             raise
         finally:
+            waiting_steps[actor_type] -= 1
             self._waits_for_slot_of = None
         return await self._let_run_look()
 
