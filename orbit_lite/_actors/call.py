@@ -60,6 +60,7 @@ RUNNING: Final = Stage.RUNNING
 SAVING: Final = Stage.SAVING
 _FIRST: Final = Attempt.FIRST
 _BEGUN = (Stage.RUNNING, Stage.SAVING)
+_BY_CLUSTER = (Stage.SEEKING, Stage.MOVING, Stage.SAVING, Stage.HELD)
 
 
 class ActorCall:
@@ -106,6 +107,7 @@ class ActorCall:
         "is_over",
         "is_reading",
         "jobs",
+        "late_at",
         "loop",
         "method",
         "nested",
@@ -144,6 +146,8 @@ class ActorCall:
         self.is_reading = False
         self.is_accepted = False  # it is accepted work, such as a scheduled call, or part of such work
         self.crowded_until = 0.0  # the loop time until which it counts as waiting, since it has found no room
+        #: The loop time from which a call of accepted work counts as waiting if it `needs_cluster`.
+        self.late_at = math.inf
         self.awaited = ""  # the id of the accepted work for whose end it waits without a turn
         self.stage: Stage = SEEKING
         #: The running loop, if known: looking it up costs a system call.
@@ -212,6 +216,11 @@ class ActorCall:
         if self.stage is Stage.CROWDED:
             return self.away is None
         return (self.turn is not None and not self.turn.done()) or any(job.is_queued for job in self.jobs)
+
+    @property
+    def needs_cluster(self) -> bool:
+        """Whether the call is on this node, and goes on once its actor has a home or a commit is durable."""
+        return self.stage in _BY_CLUSTER and self.away is None
 
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
         """Prepare the call to run again from its beginning. The calls that it makes get the same ids again."""

@@ -387,7 +387,7 @@ class Dispatcher:
         if waits is not None and (
             timeout > 0.9 * self._time_limit(reference) or self._system_methods.only_waits(method)
         ):
-            waits.watch(call, timeout, self._detector)  # a shorter limit is its caller's choice, and stands
+            waits.watch(call, now, timeout, self._detector)  # a shorter limit is its caller's choice, and stands
         return call
 
     async def _dispatch(

@@ -155,6 +155,7 @@ class ActorSystem(Dispatcher):
             wound=lambda attempt: self.transactions.ask(attempt, wound=True),
             spawn=tasks.spawn,
             is_outage=lambda: had_outage(self._shared.database, _JUST_NOW),
+            has_lease=lambda: self._ownership.permit() is not None,
             lend=lambda *loan: self._workflows.load().lend(*loan),
             is_delayed=lambda *query: self._workflows.load().is_delayed(*query),
         )

@@ -298,9 +298,11 @@ class BlockingClient:
     Ctrl-C cancels a waiting call. A call from a coroutine raises ConfigurationError.
     """
 
+    _client_class: type[OrbitClient] = OrbitClient
+
     @_arguments_of(OrbitClient.__init__)
     def __init__(self, *args: Any, **options: Any) -> None:
-        client = OrbitClient(*args, **options)
+        client = self._client_class(*args, **options)
         self.namespace = client.namespace
         self._client: ActorAccess = client
         self._bridge = _Bridge(partial(LoopThread, client, "client", client._name, _INSTEAD))

@@ -128,6 +128,9 @@ class OrbitClient(ActorAccess):
         proxy: the HTTP proxy on the way to the nodes, as for `Channel`.
     """
 
+    #: Sent with every call of a client without a token.
+    _metadata: Mapping[str, str] | None = None
+
     def __init__(
         self,
         server_urls: TargetLike | None = None,
@@ -177,7 +180,7 @@ class OrbitClient(ActorAccess):
         )
         self._tracing = None if trace_ratio is None else Tracing(trace_ratio)
         tracing = None if trace_ratio is None else CallTracing(0.0)
-        metadata = None if token is None else {"authorization": f"Bearer {trim(token)}"}
+        metadata = self._metadata if token is None else {"authorization": f"Bearer {trim(token)}"}
         shown, balancing = Credentials(credentials or ssl, metadata, proxy), PoolConfig(policy=policy)
         target = tuple(server_urls) if isinstance(server_urls, list) else server_urls
 

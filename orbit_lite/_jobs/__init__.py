@@ -7,6 +7,7 @@ the nodes, and during a deploy the directory sends the runs of a new job only to
     job         `Job`, by which programs launch and find runs
     definition  the actor class for a function
     routes      which node or client a launch goes through; `local_nodes` lists the nodes of this process
+                `worker_client` is the client of a worker process
     runs        starts and reports such runs for Django's tasks; `feeders` start them from outside the cluster
     blocking    a run's handle for synchronous code
 """

@@ -11,18 +11,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from functools import cache, cached_property
+from functools import cached_property
 from typing import Any, NamedTuple, TypeVar, cast
 
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.turns.scope import current_scope
-from orbit_lite._actors.workers import NodeAddress, own_node
+from orbit_lite._actors.workers import own_node
 from orbit_lite._client.blocking import BlockingClient
 from orbit_lite._jobs.local_nodes import local_nodes
-from orbit_lite.errors import ConfigurationError
+from orbit_lite._jobs.worker_client import client_of
 from orbit_lite.rpc.client._loop_thread import refuse_coroutines
-from orbit_lite.security.credentials import ClusterCredentials
 
 _Result = TypeVar("_Result")
 
@@ -58,14 +57,6 @@ def refuse_blocking() -> None:
     )
 
 
-@cache
-def _client_of(node: NodeAddress) -> BlockingClient:
-    if not node.url:
-        raise ConfigurationError("a worker process cannot reach a node in memory: test this with an OrbitNode")
-    credentials = None if node.files is None else ClusterCredentials(node.files, node.cluster_id)
-    return BlockingClient(node.url, ssl=credentials, proxy=False)
-
-
 class Router:
     """Finds routes, and has the client for those that leave the process."""
 
@@ -83,7 +74,7 @@ class Router:
         if call is not None and home is not None and home.is_in_this_process:
             return Route(cast(ActorCaller, call.owner))
         if own_node:
-            return Route.through(_client_of(own_node[0]))
+            return Route.through(client_of(own_node[0]))
         node = local_nodes.find(actor_type)
         if node is None:
             return Route.through(self._client)

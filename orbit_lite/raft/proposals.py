@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Callable
 from contextvars import Context
 from typing import Any
 
@@ -28,9 +29,14 @@ class Proposal(asyncio.Future[bytes]):
 
 
 class Deadlines:
-    """The deadlines of many futures on one timer: nearly none is reached, and a timer for each would cost more."""
+    """The deadlines of many futures on one timer: nearly none is reached, and a timer for each would cost more.
 
-    def __init__(self) -> None:
+    Args:
+        reprieve: is asked when a deadline is reached, and returns the seconds until it is asked again; 0: no reprieve.
+    """
+
+    def __init__(self, reprieve: Callable[[], float] = lambda: 0.0) -> None:
+        self._reprieve = reprieve
         self._deadlines: dict[asyncio.Future[Any], float] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._due = math.inf
@@ -52,6 +58,10 @@ class Deadlines:
     def _expire(self) -> None:
         now = max(self._due, asyncio.get_running_loop().time())
         self.stop()
+        seconds = self._reprieve() if self._deadlines else 0.0
+        if seconds:
+            self._arm(now + seconds)
+            return
         for future, deadline in self._deadlines.items():
             if deadline <= now and not future.done():
                 future.set_exception(Overdue())

@@ -16,6 +16,7 @@ from tests import needs
 
 TASKS = """
 import os, time
+from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
 from orbit_lite import Jobs, Queue
 
@@ -37,6 +38,11 @@ def convert(amount: Decimal) -> tuple[Decimal, bool]:
 @jobs.job(subprocess=True, timeout=1)
 async def hang():
     time.sleep(1_000)
+
+@jobs.job(subprocess=True)
+def fan_out():
+    with ThreadPoolExecutor(1) as threads:
+        return [node_pid.launch_sync().id, threads.submit(node_pid.launch_sync).result().id]
 
 @gpu.job
 def train(): ...
@@ -148,6 +154,31 @@ def test_the_workers_of_all_shards_launch_jobs(port):
     program = "print({convert.using(id=number).launch_sync(Decimal(1)).result() for number in range(12)})"
     with serving(port, "--actors tasks --shards 2 --http-port off"):
         assert python(program) == "{(Decimal('2'), True)}"
+
+
+BESIDE_A_BACKLOG = """
+import asyncio
+from orbit_lite import OrbitNode, OverloadedError
+from orbit_lite._actors.workflows.activation.intake import Intake
+
+async def refuse(intake, call):
+    raise OverloadedError("a long backlog")
+
+async def main():
+    async with OrbitNode(port=0, actors=[jobs], {}) as node:
+        Intake._launch_rounds = lambda intake, actor_type: actor_type == node_pid.name
+        Intake.admit_launch = refuse
+        [refusal] = await asyncio.gather(node_pid.launch(), return_exceptions=True)
+        print(type(refusal).__name__, len(set(await fan_out.run())))
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["", "new_cluster=True, secure=True, data_dir='data'"], ids=["plain", "tls"])
+def test_the_launches_of_a_job_in_a_subprocess_are_accepted_work(options):
+    assert python(BESIDE_A_BACKLOG.format(options)) == "OverloadedError 2"
 
 
 IN_WORKERS = """

@@ -1,4 +1,4 @@
-"""Gives accepted work back the time that its calls wait for actors or threads, on any node.
+"""Gives accepted work back the time that its calls wait for actors, threads, homes or commits, on any node.
 
 Only the actor's node knows whether a call waits or runs. So calls that last are looked at now and then, and quick ones
 cost no message. A deadline that is sent cannot move, so such a call travels with `SPARE` seconds more. Its sender keeps
@@ -28,12 +28,21 @@ current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default
 _LOOKS = 10
 #: Seconds between two looks at most.
 _MAX_PAUSE = 5.0
+#: Seconds from which a call's wait for a home or a commit is given back. Most looks find a call in such a wait, so
+#: without this a step that makes quick calls for ever would never reach its limit.
+_USUAL_CALL = 1.0
 #: Probes that an actor system has under way at once.
 _MAX_PROBES = 16
 #: The longest wait on another node, in seconds.
 SPARE = 86_400.0
 #: Seconds after which a wait is taken for a deadlock, if it holds actors and no search can tell.
 PRESUMED_DEADLOCK = 3_600.0
+
+
+def is_accepted_work() -> bool:
+    """Return whether the running code belongs to an attempt at accepted work that has not ended."""
+    waits = current_waits.get()
+    return waits is not None and not waits.is_closed
 
 
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
@@ -107,16 +116,17 @@ class Waits:
         #: Whether the cluster has failed a request of the attempt, for any reason.
         self.has_failed_request = False
 
-    def watch(self, call: ActorCall, seconds: float, detector: Detector) -> None:
-        """Note a new call, with its time limit."""
+    def watch(self, call: ActorCall, now: float, seconds: float, detector: Detector) -> None:
+        """Note a new call, with the loop's time and the call's time limit."""
         if not self.is_closed:
             self.calls[call] = None
+            call.late_at = now + _USUAL_CALL
             is_shorter = seconds / _LOOKS < self._pause
             self._pause = min(self._pause, seconds / _LOOKS)
             if self._timer is None:
-                self._look_later(detector, asyncio.get_running_loop().time())
+                self._look_later(detector, now)
             elif is_shorter:
-                self._look_sooner(detector, self._timer)
+                self._look_sooner(detector, self._timer, now)
 
     async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
         """Send a call to another node with a long time limit, and keep the true one here, where it can grow."""
@@ -132,9 +142,8 @@ class Waits:
                 raise
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
 
-    def _look_sooner(self, detector: Detector, timer: asyncio.TimerHandle) -> None:
+    def _look_sooner(self, detector: Detector, timer: asyncio.TimerHandle, now: float) -> None:
         """Bring the next look forward, which might else come after the limit of a nested call."""
-        now = asyncio.get_running_loop().time()
         if timer.when() > now + self._pause:
             timer.cancel()
             self._look_later(detector, now)

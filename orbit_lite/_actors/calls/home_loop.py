@@ -9,6 +9,7 @@ from functools import partial
 from threading import get_ident
 from typing import Any, TypeVar
 
+from orbit_lite._actors.backlog.waits import is_accepted_work
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.threads import current_job
 from orbit_lite._runtime.internals import THREAD_ID
@@ -52,7 +53,11 @@ class HomeLoop:
         return ConfigurationError(f"{reason}: call it by OrbitClient(node.url) from here", executed=Executed.NO)
 
     async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:
-        """Await `begin()` in the home loop, from another one. timeout: seconds in which it ends by itself."""
+        """Await `begin()` in the home loop, from another one.
+
+        Args:
+            timeout: seconds in which it ends by itself, unless it is part of accepted work, which gets its waits back.
+        """
         self._check_caller()
         if self._own is None:
             raise self.refusal("the node runs in the process that forked this one")
@@ -75,8 +80,10 @@ class HomeLoop:
             if turn.acquire(blocking=False):
                 problem = f"the node's event loop is blocked or has ended: it did not take the call in {timeout:g} s"
                 raise TimeoutError(problem, executed=Executed.NO)
-            if not answer.done():
+            while not answer.done():
                 await asyncio.wait([answer], timeout=_GRACE)
+                if not (is_accepted_work() and self._loop.is_running()):
+                    break
             if not answer.done() or answer.cancelled():
                 raise ConnectionLost("the node's event loop stopped during the call", executed=Executed.MAYBE)
             return answer.result()

@@ -17,7 +17,15 @@ from orbit_lite._actors.calls.population import Population
 from orbit_lite._actors.calls.routing import Forward, route
 from orbit_lite._actors.definition import ActorDefinition, check_names
 from orbit_lite._actors.threads import current_step
-from orbit_lite.errors import AddressableNotFound, ClusterError, DrainingError, Executed, OrbitError, quote
+from orbit_lite.errors import (
+    AddressableNotFound,
+    ClusterError,
+    DrainingError,
+    Executed,
+    OrbitError,
+    OverloadedError,
+    quote,
+)
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.messages import EVENTS_METHOD
 
@@ -31,6 +39,8 @@ _SEEKING = 0.5
 _CHECK = 0.05
 #: Seconds between two looks for a host that restarts.
 _HOST_POLL = 0.25
+#: Seconds before accepted work asks again for a home.
+_PLACEMENT_PAUSE = 0.5
 
 
 class Locator:
@@ -156,6 +166,9 @@ class Locator:
                 await self._wait_for_host(call)
                 continue
             except OrbitError as error:
+                if self._outwaits(call, error):
+                    await asyncio.sleep(_PLACEMENT_PAUSE)
+                    continue
                 error.executed = Executed.NO  # the home lookup may have run, but not the call
                 raise
             forward = route(reference, home, self_id=self._shared.node_id, is_hosted=is_hosted, attempts=forwards)
@@ -165,6 +178,14 @@ class Locator:
                 return forward
             if (epoch := ownership.epoch_of(reference)) is None:
                 raise ownership.refusal(reference)
+
+    def _outwaits(self, call: ActorCall, error: OrbitError) -> bool:
+        """Return whether a call asks again after the directory has given up: accepted work does so under a lease."""
+        if not call.is_accepted or call.transaction is not None:  # a transaction runs again as a whole
+            return False
+        if isinstance(error, OverloadedError | DrainingError):  # the dispatcher waits for room
+            return False
+        return error.retryable and self._ownership.permit() is not None
 
     def _waits_for_host(self, call: ActorCall) -> bool:
         """Return whether a call that finds no host outwaits a restart: it starts or awaits a run, or is a step's."""
@@ -176,6 +197,8 @@ class Locator:
 
     async def _wait_for_host(self, call: ActorCall) -> None:
         """Wait until the actor has a home, or no host is expected any more. Raises OrbitError."""
+        late_at = call.late_at
+        call.late_at = math.inf  # no queue is to blame, so its time limit runs
         try:
             while self._waits_for_host(call):
                 if self._population.keeps_homes:  # the drain would wait for this call
@@ -190,6 +213,8 @@ class Locator:
                 call.ending.message += ": its only nodes are stopping, or have just stopped"
                 call.ending.args = (call.ending.message,)
             raise
+        finally:
+            call.late_at = late_at
 
     async def _end_here(self, cell: Cell, call: ActorCall) -> None:
         """End the actor here before it restarts, here or elsewhere."""

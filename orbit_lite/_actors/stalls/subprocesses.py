@@ -10,6 +10,7 @@ from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar, overload
 
 from orbit_lite._actors.actor_config import ActorConfig
+from orbit_lite._actors.backlog.waits import is_accepted_work
 from orbit_lite._actors.call import current_call
 from orbit_lite._actors.system import threads_of
 from orbit_lite._actors.threads import Lane, NotBegun, StepJobs, Threads, current_step, still_waiting
@@ -71,7 +72,7 @@ def wrap_for_worker(function: Any, name: str, *, annotated: Any) -> Callable[...
             step = None  # it does more than this call
         try:
             asked = Call(function, args, keywords, None if step is None else annotated)
-            work = WorkerCall(name, asked, current_key(), note_key_read)
+            work = WorkerCall(name, asked, current_key(), note_key_read, is_accepted=is_accepted_work())
             if threads is not None:
                 return await _run(threads, work, step)
             with closing(Threads(ActorConfig())) as threads:  # no node runs in this event loop

@@ -104,6 +104,8 @@ class DeadlockDetector:
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
     #: Returns whether the node's database is out now.
     is_outage: Callable[[], bool] = bool
+    #: Returns whether the node has its lease.
+    has_lease: Callable[[], bool] = bool
     probes: Probes = field(default_factory=Probes)
     _looks: dict[Cell, _Look] = field(default_factory=dict)
     _timer: asyncio.TimerHandle | None = None
@@ -219,6 +221,8 @@ class DeadlockDetector:
         """Follow a call that is on this node."""
         if asks(trail, ANY_WAIT) and self.is_outage():
             return trail  # its caller may still reach the database, and must get this node's error, which says why
+        if asks(trail, ANY_WAIT) and self._waits_for_cluster(call):
+            return trail
         if asks(trail, ANY_WAIT) and (call.is_waiting or call.stage is Stage.WAITING):
             return trail if self.waits_here(call) else None
         if call.stage is Stage.WAITING:
@@ -259,9 +263,17 @@ class DeadlockDetector:
 
     def waits_here(self, call: ActorCall) -> bool:
         """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
+        if self._waits_for_cluster(call):
+            return True
         actor = self.cells.get(call.reference)
         look = None if actor is None else self._looks.get(actor)
         return call.is_waiting and not call.is_over and not (look is not None and look.is_stuck)
+
+    def _waits_for_cluster(self, call: ActorCall) -> bool:
+        """Return whether a call is late behind other placements or commits. The lease shows that the cluster works."""
+        if not call.needs_cluster or call.is_over:
+            return False
+        return asyncio.get_running_loop().time() >= call.late_at and self.has_lease()
 
     def _query(self, goal: AddressableReference, number: int) -> Trail:
         """Return a trail whose first wait is the latest, and so the victim of any cycle."""

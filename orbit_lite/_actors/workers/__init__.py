@@ -23,6 +23,8 @@ from orbit_lite.errors import ConfigurationError
 worker_step_key: ContextVar[Callable[[], str]] = ContextVar("orbit_lite.worker_step_key", default=str)
 #: Is set while this process is a worker that imports the program.
 is_importing = threading.Event()
+#: Is set while this process is a worker whose function belongs to a step or a scheduled call.
+has_accepted_work = threading.Event()
 
 
 class NodeAddress(NamedTuple):

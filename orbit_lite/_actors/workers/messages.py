@@ -17,7 +17,7 @@ class Kind(enum.IntEnum):
 
     # Requests.
     LOAD = enum.auto()  # `sys.path`, `sys.argv`, Django's settings or None, and the modules to import
-    CALL = enum.auto()  # the packed call, the step's key, and the levels of the loggers if they have changed
+    CALL = enum.auto()  # the packed call, the step's key, whether it is accepted work, and changed levels of loggers
 
     LOG = enum.auto()  # a log line
     KEY_READ = enum.auto()  # nothing: the function has called `step_key()`

@@ -136,9 +136,12 @@ class WorkerCall:
     Args:
         name: that of the function, for messages.
         on_key_read: is called as soon as the function has read the step's key.
+        is_accepted: the function belongs to a step or a scheduled call.
     """
 
-    def __init__(self, name: str, call: Call, step_key: str, on_key_read: Callable[[], None]) -> None:
+    def __init__(
+        self, name: str, call: Call, step_key: str, on_key_read: Callable[[], None], *, is_accepted: bool
+    ) -> None:
         try:
             self._call, self._modules = pack_call(tuple(call))
         except Exception as error:
@@ -147,6 +150,7 @@ class WorkerCall:
         self._annotated = call.annotated
         self._step_key = step_key
         self._on_key_read = on_key_read
+        self._is_accepted = is_accepted
         self._lock = threading.Lock()
         self._worker: _Worker | None = None
         self._is_killed = False
@@ -187,7 +191,7 @@ class WorkerCall:
 
     def _call_in(self, worker: _Worker) -> Any:
         levels = logs.levels()
-        request = self._call, self._step_key, None if levels == worker.levels else levels
+        request = self._call, self._step_key, self._is_accepted, None if levels == worker.levels else levels
         worker.levels = levels
         began = time.monotonic()
         try:

@@ -15,7 +15,7 @@ from contextvars import Context
 from functools import partial
 
 from orbit_lite._actors.step_results import write_step_result
-from orbit_lite._actors.workers import NodeAddress, is_importing, own_node, worker_step_key
+from orbit_lite._actors.workers import NodeAddress, has_accepted_work, is_importing, own_node, worker_step_key
 from orbit_lite._actors.workers.exceptions import pack_error
 from orbit_lite._actors.workers.forks import ForkRelay
 from orbit_lite._actors.workers.logs import Forwarder, set_levels
@@ -63,6 +63,7 @@ def main(pipes: list[str]) -> None:
                 forwarder.take_over()
             else:
                 outcome = Context().run(_call, read_key, *unpack(request))
+                has_accepted_work.clear()
             for stream in (sys.stdout, sys.stderr):
                 with suppress(AttributeError, OSError, ValueError):  # it is missing or closed
                     stream.flush()
@@ -97,10 +98,14 @@ def _load(
     return Kind.RETURNED, pack(None)
 
 
-def _call(read_key: Callable[[str], str], call: bytes, step_key: str, levels: dict[str, int] | None) -> _Outcome:
+def _call(
+    read_key: Callable[[str], str], call: bytes, step_key: str, is_accepted: bool, levels: dict[str, int] | None
+) -> _Outcome:
     if levels is not None:
         set_levels(levels)
     worker_step_key.set(partial(read_key, step_key))
+    if is_accepted:
+        has_accepted_work.set()
     try:
         function, args, keywords, annotated = unpack(call)
     except Exception as error:  # noqa: BLE001

@@ -171,7 +171,8 @@ class ReplicatedDirectory:
         self.carry: Callable[[AddressableReference, NodeId], asyncio.Future[Any] | None] | None = None
         #: The same for a `Release`.
         self._carry_release: Callable[[AddressableReference, NodeId, int], asyncio.Future[Any] | None] = lambda *_: None
-        self._deadlines = Deadlines()
+        # While the node has its lease, a majority answers, and a shared entry is late only because others are ahead.
+        self._deadlines = Deadlines(reprieve=lambda: 0.0 if self.permit() is None else _LOOK_AGAIN)
         self._registration = Registration(
             self._ask,
             machine,
