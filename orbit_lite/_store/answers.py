@@ -1,4 +1,4 @@
-"""The stored answer of a call: the JSON text of its result, or a `Failure`."""
+"""The answers that the store keeps, so that a retried call does not run twice: a result's JSON text, or a `Failure`."""
 
 from __future__ import annotations
 
@@ -9,26 +9,29 @@ from typing import Final, NamedTuple
 
 #: Begins the ids under which nodes keep facts about answers, which expire with them. No client may send such an id.
 NOTE: Final = "@@"
-#: Says that an operator has replaced the actor by an earlier copy; as the id of a transaction, some actor.
+#: The id of the note that an operator has replaced the actor by an earlier copy. As the id of a transaction, it says
+#: that some actor was replaced.
 RESTORED: Final = f"{NOTE}restored"
-#: Followed by the id of a transaction: the actors that it had, as a JSON array. It is an answer of the actor NOTE.
+#: Prefix of a transaction's id, under which its actors are kept as a JSON array. This is an answer of the actor NOTE.
 ACTORS_OF: Final = f"{NOTE}actors "
-#: Followed by the id of a call without a key: its method, and the stamp of its answer.
+#: Prefix of the id of a call without an idempotency key, under which its method and its answer's stamp are kept.
 METHOD_OF: Final = f"{NOTE}method "
-#: Why the answers and outcomes from before that confirm nothing.
+#: The message that explains why answers and outcomes from before a restore confirm nothing.
 UNDONE: Final = "it ran before an operator's restore, which may have undone it: check, and repeat it under a new id"
-#: Begins the text of a failure, and no JSON text.
+#: The prefix of a stored failure. No JSON text begins with it.
 _MARK: Final = "!"
-#: Begins the first line of a violation, and no `InvocationFailed.raised`.
+#: The prefix of a stored UniqueViolation, after that of the failure. No `InvocationFailed.raised` begins with it.
 _UNIQUE: Final = "unique "
-#: In the message of a UniqueViolation, the words before its holder, and the holder's type.
+#: Matches a UniqueViolation's message up to the actor that has the value, and captures that actor's type.
 _HOLDER: Final = re.compile(r" would have the same \S{1,500} as (?=([^:]{0,500}))")
 
 
 class Failure(NamedTuple):
-    """The answer of a call that has failed.
+    """The stored answer of a call that has failed.
 
-    raised: as in InvocationFailed, on one line. violation: a UniqueViolation's index, actor and holder.
+    Attributes:
+        raised: The exception that the method raised, as in `InvocationFailed.raised`, on one line.
+        violation: For a UniqueViolation: the index, the refused actor, and the actor that has the value.
     """
 
     message: str
@@ -36,13 +39,13 @@ class Failure(NamedTuple):
     violation: tuple[str, ...] = ()
 
     def to_answer(self) -> str:
-        """Return the text that is stored."""
+        """Encode the failure as the text that the store keeps. `failure_in` decodes it."""
         kind = _UNIQUE + json.dumps(self.violation) if self.violation else self.raised
         return f"{_MARK}{kind}\n{self.message}"
 
 
 def failure_in(answer: str) -> Failure | None:
-    """Return the failure that a stored answer stands for; None: it is a result."""
+    """Decode a stored answer as a `Failure`, or return None if the answer is a successful result."""
     if not answer.startswith(_MARK):
         return None
     kind, _, message = answer[len(_MARK) :].partition("\n")
@@ -52,6 +55,10 @@ def failure_in(answer: str) -> Failure | None:
 
 
 def without_holder(text: str, may_query: Callable[[str], bool] = lambda _: False) -> str:
-    """Cut a text where it quotes the holder of a unique value, unless its reader may query that type."""
+    """Remove from an error message the name of the actor that has a unique value, and all that follows it.
+
+    Args:
+        may_query: Returns whether the message's reader may query an actor type. Names of such actors stay.
+    """
     cut = next((match.end() for match in _HOLDER.finditer(text) if not may_query(match[1])), None)
     return text if cut is None else f"{text[:cut]}another actor"

@@ -1,4 +1,4 @@
-"""A commit that waits in the journal: how later changes join it, and its bytes in an entry."""
+"""A commit that waits in the journal: how later changes merge into it, and how it is encoded for a log entry."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.model.records import UNCLAIMED, delivery_of
 from orbit_lite.telemetry.tracing import Moment
 
-#: Most bytes that any version adds to an item, and to the only change of a commit.
+#: The most bytes of overhead that any version of entries adds to an item, and to the only change of a commit.
 PER_ITEM: Final = 5
 _PER_CHANGE: Final = 100
 #: Answers up to this many characters are always kept.
@@ -34,14 +34,19 @@ _ACTOR: Final = attrgetter("actor")
 
 
 class Commit:
-    """Changes that take effect together. actors: their text forms. waiting: done when the changes are.
+    """A set of changes that take effect together, while it waits in the journal for a log entry.
 
-    moments: where the calls that made them are in their traces. data: what `encode` returned. parts: how many parts of
-    it have left, if it is larger than an entry. version: the oldest one of entries that can express it. index:
-    that of the entry that has decided on it.
+    Attributes:
+        actors: The text forms of the changed actors.
+        waiting: The futures that complete when the commit is decided.
+        moments: The positions in their traces of the calls that made the changes.
+        data: The bytes that `encode` has returned.
+        parts: How many parts have been sent, if the commit is larger than an entry.
+        version: The oldest version of entries that can express the commit.
+        index: The index of the entry that has decided on the commit.
     """
 
-    #: Once changes have joined it: their most bytes without the state, their rows and their answers.
+    #: Set once changes are merged: an upper bound of their bytes without the state; their rows; their answers.
     _size = 0
     _rows: dict[str, dict[bytes, bytes | None]]
     _answers: dict[str, str]
@@ -65,7 +70,7 @@ class Commit:
 
     @property
     def novelty(self) -> str:
-        """What the commit has that version 1 of entries cannot express."""
+        """A description, for error messages, of what this commit needs that version 1 of entries lacks."""
         if self.version >= 3:
             return "an event, a run, or a change of a collection or an index"
         if self.set.nested:
@@ -73,7 +78,10 @@ class Commit:
         return f"a commit of {len(self.data):,} bytes, more than max_entry_bytes,"
 
     def take(self, later: Commit, room: int) -> bool:
-        """Merge the actor's next change, if it builds on this one and both fit into `room` bytes. Return if it did."""
+        """Merge the actor's next change into this commit, and return whether that was possible.
+
+        The later change must build on this one, and both together must fit into `room` bytes.
+        """
         earlier, change = self.changes[0], later.changes[0]
         if change.epoch != earlier.epoch or change.read != earlier.version or earlier.state is None or self.data:
             return False
@@ -116,7 +124,11 @@ class Commit:
         return True
 
     def _may_share_fate(self, later: Commit) -> bool:
-        """Return whether neither change is a fill, and only what refuses this one can refuse the later one."""
+        """Return whether two changes may be merged without the risk that the later change makes both fail.
+
+        Neither may be a fill, which only adds index keys. And whatever the store could refuse in the later change, it
+        must already check in this one.
+        """
         earlier, change = self.changes[0], later.changes[0]
         return (
             self.version >= later.version
@@ -126,7 +138,7 @@ class Commit:
         )
 
     def _merged(self, earlier: Mapping[str, SpaceChange], later: Mapping[str, SpaceChange]) -> dict[str, SpaceChange]:
-        """Return what has the effect of two changes of spaces, one after the other."""
+        """Combine two successive changes of an actor's row spaces into one change with the same effect."""
         spaces = dict(earlier)
         for name, change in later.items():
             first = spaces.get(name)
@@ -142,10 +154,13 @@ class Commit:
         return spaces
 
     def encode(self, room: int, is_packed: bool) -> bytes:
-        """Return the commit for an entry; see `write_commit`. No change joins it afterwards.
+        """Return the commit's bytes for a log entry. No further change can be merged into it afterwards.
 
-        If it is larger than `room` bytes, its long answers are not kept. Raises SerializationError, also for a
-        single state that is larger, and for rows past their limits.
+        If the commit is larger than `room` bytes, its long answers are replaced by placeholders.
+
+        Raises:
+            SerializationError: The changes cannot be encoded, a single state is larger than `room`, or rows are past
+                their limits.
         """
         if not self.data or (not self.parts and self.data.startswith(PACKED) != is_packed):
             if self.version >= 3 and not self._size:  # merged changes are checked already
@@ -158,7 +173,7 @@ class Commit:
         return self.data
 
     def _shorten(self, room: int) -> bool:
-        """Replace the long answers. Return whether there are any answers."""
+        """Replace the commit's long answers by placeholders, to save room. Return whether it has any answers."""
         if self.is_single and (size := len(self.changes[0].state or b"")) > room:
             raise SerializationError(f"the state has {size:,} bytes, and max_entry_bytes allows at most {room:,}")
         answered = [(at, change) for at, change in enumerate(self.changes) if change.answers or change.repeated]
@@ -177,7 +192,10 @@ def _check(change: Change) -> None:
 
 
 def _size(change: Change) -> int:
-    """Return the most bytes that a change takes in an entry, without actor and state. Raises if it has none."""
+    """Return an upper bound of a change's bytes in an entry, without its actor and state.
+
+    Raises if the change cannot be encoded.
+    """
     if change.spaces or change.index_keys:
         _check(change)
     texts = 2 * (len(change.answers) + len(change.repeated)) + len(change.cancelled) + 5 * len(change.later)
@@ -189,7 +207,7 @@ def _shortened(answers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _stand_in(call: str, answer: str) -> str:
-    """Return what a retry of the call gets instead of an answer that is too large to keep; see `Change.answers`."""
+    """Return the placeholder that a retry of the call gets in place of an answer that is too large to keep."""
     if (failure := failure_in(answer)) is not None:
         return Failure(failure.message[:_SHORT]).to_answer()
     if delivery_of(call) is not None:

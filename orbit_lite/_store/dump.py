@@ -1,6 +1,6 @@
-"""Walks the saved actors of one moment, with their rows and scheduled calls, in bounded memory.
+"""Iterates over a snapshot of the saved actors, with their rows and scheduled calls, in bounded memory.
 
-All of it blocks, so it is not for the event loop.
+Everything here blocks, so do not call it in the event loop.
 """
 
 from __future__ import annotations
@@ -19,19 +19,22 @@ from orbit_lite.converters.records import actor_from_text, call_from_proto
 from orbit_lite.model import AddressableReference, LaterCall
 from orbit_lite.model._rows import SpaceChange
 
-#: Bytes after which a part ends, and what a row or a call counts besides its own.
+#: The bytes after which a part ends, and the overhead that is counted for each row or call.
 _PART_BYTES: Final = 1 << 20
 _PER_ITEM: Final = 100
 
 
 @dataclass(slots=True)
 class Part:
-    """An actor, or about a megabyte of a large one.
+    """The saved data of an actor, or about a megabyte of it if the actor is large.
 
     Attributes:
-        version, state: only in the first part. A state of None: the actor has no record, but may have scheduled calls.
-        spaces: header and floor come with the first rows of a space.
-        number: counts the actor's parts, from 1.
+        version: The version of the actor's record. Only the first part has it.
+        state: The saved state. Only the first part has it. If it is None there, the actor has no record, but may have
+            scheduled calls.
+        spaces: The rows, by the name of their space. A space's header and floor come with its first rows.
+        number: The position among the actor's parts, from 1.
+        has_more: Whether another part of the actor follows.
     """
 
     actor: AddressableReference
@@ -44,19 +47,23 @@ class Part:
 
     @property
     def is_empty(self) -> bool:
-        """Whether it stands for an actor of which nothing is saved."""
+        """Whether this part stands for an actor of which nothing is saved."""
         return self.state is None and not self.spaces and not self.calls
 
 
 class Choice(NamedTuple):
-    """One actor, or all whose text is empty or a type with its colon."""
+    """Selects the actors to read from a snapshot.
+
+    Attributes:
+        text: One actor's text form if `is_one`. Otherwise a prefix: "Type:" for a type, or empty for all actors.
+    """
 
     text: str
     is_one: bool = False
 
 
 class StoredActor(NamedTuple):
-    """An actor with a record."""
+    """A saved actor as a snapshot yields it: its text form, version, state and row spaces."""
 
     actor: str
     version: int
@@ -65,28 +72,35 @@ class StoredActor(NamedTuple):
 
 
 class Snapshot(Protocol):
-    """A store as of one moment. Its methods raise OrbitError."""
+    """A read-only view of a store as of one moment. Its methods raise OrbitError."""
 
     def order(self, actor: str) -> bytes:
-        """Return what the next two methods sort by."""
+        """Return the sort key by which `actors` and `scheduled` order this actor."""
 
     def actors(self, choice: Choice) -> Iterator[StoredActor]: ...
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]: ...
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
-        """Yield the actor, id, text and mark of each kept answer that has a mark."""
+        """Yield (actor, call id, answer, note) for each kept answer that has a note on its call.
+
+        The note is the key reservation of the call's idempotency key, or else the text kept under `METHOD_OF`.
+        """
 
     def outcomes(self) -> Iterator[tuple[str, str]]:
-        """Yield the id and result of each kept transaction whose result may hide a stamp."""
+        """Yield (id, result) for each kept transaction whose result may have a stamp hidden in its JSON."""
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]: ...
 
 
 def parts_of(snapshot: Snapshot, types: Collection[str] = (), actors: Collection[str] = ()) -> Iterator[Part]:
-    """Yield the actors of these types, and those with these texts; without either, all.
+    """Yield the saved data of the chosen actors, in parts of about a megabyte.
 
-    An actor that is named but has nothing saved gets an empty part. A prepared one is as before its transaction.
+    An actor that a two-phase commit has prepared appears as it was before that transaction.
+
+    Args:
+        types: The actor types to include. Without types and actors, all actors are included.
+        actors: The text forms of single actors to include. An actor with nothing saved gets an empty part.
     """
     choices = [Choice(f"{name}:") for name in sorted({*types})]
     choices += [Choice(actor, True) for actor in sorted({*actors})]
@@ -106,7 +120,11 @@ def parts_of(snapshot: Snapshot, types: Collection[str] = (), actors: Collection
 def _parts(
     snapshot: Snapshot, actor: AddressableReference, items: Iterator[StoredActor | StoredCall]
 ) -> Iterator[Part]:
-    """items: the actor's record if it has one, and then its scheduled calls."""
+    """Yield one actor's saved data in parts of about a megabyte.
+
+    Args:
+        items: The actor's record if it has one, and then its scheduled calls.
+    """
     part, spaces = Part(actor), dict[str, StoredSpace]()
     if not isinstance(first := next(items), StoredActor):
         items = chain([first], items)

@@ -1,7 +1,7 @@
-"""An entry of the machine "actors" as the rules take it, and its bytes.
+"""Encodes and decodes the log entries that change actors' records (the entries of the state machine "actors").
 
-From version 4 on, an entry and its commits are packed as their changes are; see `converters.records`. Versions 1 to 3
-are a `lite.RecordsEntry`, which no rule ever sees.
+From version 4 on, an entry and its commits use the same packed binary format as their changes; see
+`converters.records`. Versions 1 to 3 are the protobuf message `lite.RecordsEntry`. The rules only ever see an `Entry`.
 """
 
 from __future__ import annotations
@@ -37,22 +37,28 @@ FIRST_PACKED: Final = 4
 WITH_RELEASES: Final = 5
 #: The first byte of an entry of each of these two versions.
 _FIRST_BYTES: Final = (PACKED, b"\x05")
-#: That byte, number, now_ms, version; the size of the journal's name, and how many commits follow it; whether _REST
-#: follows them. Then comes END.
+#: The header of an entry: its first byte, number, now_ms and version; the size of the journal's name; how many commits
+#: follow that name; whether _REST follows the commits. The entry ends with END.
 _ENTRY: Final = struct.Struct("<cQQB2I?")
-#: How many updates, each after its size; the sizes of claims, aborts, homes and part; the part's position.
+#: The header of an entry's other items: the number of updates, each of which follows its own size; the sizes of
+#: claims, aborts, homes and part; the part's position.
 #: In version 5, the releases follow the part, after their size.
 _REST: Final = struct.Struct("<6I")
 _NO_REST: Final = (), (), (), (), None, None, ()
-#: PACKED, how many changes, and whether _ABOUT follows them.
+#: The header of a commit: PACKED, the number of changes, and whether _ABOUT follows the changes.
 _COMMIT: Final = struct.Struct("<cI?")
-#: The sizes of the transaction's id and result, begun; how many nested transactions, each in the same form, and parts.
+#: The header of a commit's transaction: the sizes of its id and result; begun; the number of nested transactions, which
+#: follow in the same format; the number of parts.
 _ABOUT: Final = struct.Struct("<2IQ2I")
 _NO_TRANSACTION: Final = "", "", 0, (), 0
 
 
 class StoredCommit(NamedTuple):
-    """A `ChangeSet` in an entry. parts: it came in so many parts, and has nothing else here."""
+    """A `ChangeSet` as it is decoded from a log entry.
+
+    Attributes:
+        parts: If not 0, the commit was sent earlier in so many parts, and the other fields are empty.
+    """
 
     changes: Sequence[Change]
     transaction: str
@@ -63,11 +69,16 @@ class StoredCommit(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """See `lite.RecordsEntry`.
+    """A decoded log entry: a batch of commits, claims and other requests from one node's journal.
 
-    version: the oldest one that can express its commits. homes: actors, each followed by the node on which the
-    directory is to place it. part: its position and its bytes. releases: actors, each followed by the node and the
-    epoch of a home that the directory is to forget.
+    `lite.RecordsEntry` describes the remaining fields.
+
+    Attributes:
+        version: The oldest version of entries that can express its commits.
+        homes: A flat list of actors, each followed by the node on which the directory is to place it.
+        part: The position and the bytes of one part of a large commit.
+        releases: A flat list of actors, each followed by the node and the epoch of a home that the directory is to
+            forget.
     """
 
     journal: str
@@ -85,7 +96,11 @@ class Entry(NamedTuple):
 
 
 class Draft:
-    """The items of an `Entry` that is being written. commits: from `write_commit`."""
+    """Collects the encoded items of a log entry that is being written.
+
+    Attributes:
+        commits: The bytes of each commit, from `write_commit`.
+    """
 
     def __init__(self) -> None:
         self.version = 1
@@ -98,7 +113,12 @@ class Draft:
         self.part: tuple[int, bytes] = 0, b""
 
     def write(self, journal: str, number: int, now_ms: int, *, is_packed: bool) -> bytes:
-        """Return the entry. is_packed: as its commits are. Only a packed entry can have homes and releases."""
+        """Return the bytes of the whole entry.
+
+        Args:
+            is_packed: Whether to use the packed format, which must be the format of the commits. Only a packed entry
+                can have homes and releases.
+        """
         position, part = self.part
         if is_packed:
             if self.releases:
@@ -127,7 +147,7 @@ class Draft:
 
 def read_entry(data: bytes) -> Entry:
     """Read an entry of any version. Raises ParseError or SerializationError, also for one of a later release."""
-    if not data:  # each start has this question for a version, which need not compile the decoder of old entries
+    if not data:  # each start probes a version with an empty entry, which should not compile the old decoder
         return Entry("", 0, 0, 1, [], (), (), (), (), None)
     if not data.startswith(_FIRST_BYTES):
         return _read_old(data)
@@ -181,12 +201,21 @@ def _unpack_update(read: Read) -> lite.RecordedCallUpdate:
 
 
 def may_have_homes(data: bytes) -> bool:
-    """Return whether an entry may have homes or releases, without reading it."""
+    """Return whether an entry may place actors on nodes or release them, from its header alone."""
     return data.startswith(_FIRST_BYTES) and bool(_ENTRY.unpack_from(data)[-1])
 
 
 def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[str], *, is_packed: bool) -> bytes:
-    """Return a commit with these changes in place of its own. actors: their text forms. Raises SerializationError."""
+    """Encode a commit for a log entry.
+
+    Args:
+        told: Supplies the commit's transaction and nested transactions. Its own changes are ignored.
+        changes: The changes to write.
+        actors: The text form of each change's actor.
+
+    Raises:
+        SerializationError: A change cannot be encoded.
+    """
     if not is_packed:
         old = lite.RecordsCommit(list(map(change_to_proto, changes, actors)), told.transaction, told.result, told.begun)
         old.nested = [lite.NestedTransaction(inner.id, inner.result, inner.begun) for inner in told.nested]
@@ -206,13 +235,13 @@ def _pack_about(transaction: str, result: str, begun: int, nested: Sequence[Nest
 
 
 def name_parts(count: int, *, is_packed: bool) -> bytes:
-    """Return the commit that stands for its author's parts."""
+    """Encode the placeholder commit that tells the store to join and apply the `count` parts sent before it."""
     old = lite.RecordsEntry(commits=[lite.RecordsCommit(parts=count)])
     return _COMMIT.pack(PACKED, 0, True) + _ABOUT.pack(0, 0, 0, 0, count) if is_packed else bytes(old)
 
 
 def read_commit(data: bytes) -> StoredCommit:
-    """Read the joined parts of a commit. They may have an older version than the entry that names them."""
+    """Decode a large commit from its joined parts. They may have an older version than the entry that names them."""
     return _unpack_commits(BytesIO(data).read, 1)[0] if data.startswith(PACKED) else _read_old(data).commits[0]
 
 

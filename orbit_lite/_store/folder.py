@@ -9,7 +9,7 @@ log with the records and with the node's name, and reads all records, because no
     intact, and has all         gone, older or damaged                  makes them again from the log
     intact, but was compacted   gone, damaged, or older than the log    refuses
 
-A member of a larger cluster gets what it lacks from the others. Nothing can tell that a whole folder is an old copy.
+A member of a larger cluster gets what it lacks from the others. No check can detect that a whole folder is an old copy.
 """
 
 from __future__ import annotations
@@ -37,16 +37,19 @@ def had_log(data_dir: Path) -> bool:
 
 
 def check_data_dir(data_dir: Path, *, is_joining: bool) -> str:
-    """Raise StoreCorrupt unless a node that opens the folder gets all that it has acknowledged.
+    """Check that a node which opens this folder would find all the data that it has acknowledged.
 
     Args:
-        is_joining: the node asks a cluster for its state if it has none.
+        is_joining: Whether the node asks a cluster for its state if it has none.
 
     Returns:
-        How the records are damaged, if they must be made again from the log; else an empty text.
+        A description of the damage, if the records must be rebuilt from the log; else an empty string.
 
     Raises:
-        StoreLocked, StoreFailed; ConfigurationError for a newer format.
+        StoreCorrupt: Acknowledged data is missing.
+        StoreLocked: Another process uses the folder.
+        StoreFailed: The folder cannot be read.
+        ConfigurationError: The folder has a newer format.
     """
     log = raft_directory(data_dir)
     with as_store_failure(data_dir):

@@ -1,11 +1,12 @@
-"""The entries of indexes: how changes alter them, how they are scanned, and when a unique key is refused.
+"""Maintains the indexes over actors' states: applies changes to them, scans them, and enforces unique keys.
 
-Each change carries all of its actor's index keys, so no user code runs here, and a change by a class without indexes
-leaves no outdated entry. An actor's signature is the set of the indexes that it has. Signatures are the keys of one
-more index, so a few look-ups tell whether any actor of a type lacks an index. Reserved keys have hidden indexes, too.
+Each change carries all of its actor's index keys. So no user code runs here, and a change by a class without indexes
+leaves no outdated entry. An actor's *signature* is the set of the indexes that it has. Signatures are the keys of one
+more index, so a few look-ups tell whether any actor of a type lacks an index. The keys that a prepared actor has
+reserved are in hidden indexes, too.
 
-An index is ready exactly when no record lacks it. That needs no phases, and heals after a deploy that has mixed two
-versions of a class.
+An index is ready exactly when no record lacks it. That rule needs no build phases, and it heals after a deploy that has
+mixed two versions of a class.
 """
 
 from __future__ import annotations
@@ -24,17 +25,24 @@ from orbit_proto.orbit import lite
 
 
 def signatures_of(actor: str) -> str:
-    """Return the name of the signature index of the actor's type, `Type:`. It prefixes the type's other indexes."""
+    """Return the name of the index that records which indexes each actor of this actor's type has.
+
+    The name is `Type:`, which is also the prefix of the type's other indexes.
+    """
     return actor[: actor.index(":") + 1]
 
 
 def reservations_of(index: str) -> str:
-    """Return the stored name of the index that has the reserved keys of another one."""
+    """Return the stored name of the hidden index that has the keys which prepared actors reserve in `index`."""
     return f":{index}"
 
 
 def entries_of(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
-    """Return the stored name of the index and the key for each entry of an actor. packed: None if it is not saved."""
+    """Return an actor's index entries, each as (stored name of the index, key).
+
+    Args:
+        packed: The actor's packed index keys, or None if the actor is not saved.
+    """
     if packed is None:
         return set()
     prefix, keys = signatures_of(actor), unpack_index_keys(packed)
@@ -51,7 +59,7 @@ def _signature(names: frozenset[str]) -> bytes:
 
 
 class IndexEntries:
-    """The indexes of all types of actors."""
+    """Reads and changes the indexes of all actor types, across the recent changes and the tables."""
 
     def __init__(self, layers: Layers) -> None:
         self._layers = layers
@@ -65,7 +73,11 @@ class IndexEntries:
         return layers.tables.index_keys(actor)
 
     def scan(self, index: str, start: Position, end: Position | None, is_reversed: bool = False) -> Iterator[Position]:
-        """Return the entries with start <= entry < end. index: its stored name."""
+        """Return the (key, actor) entries of an index with start <= entry < end.
+
+        Args:
+            index: The stored name of the index.
+        """
         layers, bounds = self._layers, (start, end, is_reversed)
         in_memory = layers.recent, layers.before
         scans = [
@@ -75,16 +87,21 @@ class IndexEntries:
         return layers.merged(scans, [layer.index_keys for layer in in_memory], 1, is_reversed)
 
     def holders(self, index: str, key: bytes, after: str = "", is_reversed: bool = False) -> Iterator[str]:
-        """Return the actors that have a key in an index, sorted. after: only those that follow this one."""
+        """Return the actors that have this key in an index, sorted.
+
+        Args:
+            after: If given, return only the actors that follow this actor.
+        """
         start, end = (key, ""), (key + b"\0", "")
         if after:
             start, end = (start, (key, after)) if is_reversed else ((key, after + "\0"), end)
         return (actor for _, actor in self.scan(index, start, end, is_reversed))
 
     def lacking(self, prefix: str, names: Collection[str], after: str = "", is_reversed: bool = False) -> Iterator[str]:
-        """Return the saved actors of a type that lack one of these indexes, sorted; without names, all of them.
+        """Return the saved actors of a type that lack any of the indexes `names`, sorted. Without names, return all.
 
-        prefix: see `signatures_of`.
+        Args:
+            prefix: The type's name and a colon, as `signatures_of` returns it.
         """
         sources, start = [], b""
         while (first := next(self.scan(prefix, (start, ""), None), None)) is not None:
@@ -96,7 +113,7 @@ class IndexEntries:
     # ------------------------------------------------------------ changes
 
     def replace(self, actor: str, packed: bytes | None) -> None:
-        """Set all index keys of an actor; None if its record is deleted."""
+        """Replace all index keys of an actor. `packed` is None if its record is deleted."""
         recent = self._layers.recent
         recent.unsorted.setdefault(actor, recent.index_keys.get(actor))
         recent.index_keys[actor] = packed
@@ -145,7 +162,7 @@ class IndexEntries:
         return None
 
     def _gained(self, actor: str, packed: bytes | None) -> list[tuple[str, bytes]]:
-        """Return index and key for the unique and reserved keys that an actor does not have yet."""
+        """Return (index, key) for each unique or reserved key in `packed` that the actor does not have yet."""
         if not packed or packed == self._layers.recent.index_keys.get(actor):
             return []
         keys = unpack_index_keys(packed)
@@ -155,7 +172,7 @@ class IndexEntries:
 
 
 def _sorted(layer: Recent, wanted: str) -> SortedKeys[Position]:
-    """Return a layer's entries of an index, after bringing all of them up to date. Only scans pay for that."""
+    """Return a layer's sorted entries of one index. It first sorts in all pending changes, so only scans pay."""
     for actor, earlier in layer.unsorted.items():
         entries = entries_of(actor, layer.index_keys[actor])
         for index, key in entries ^ entries_of(actor, earlier):

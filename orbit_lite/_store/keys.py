@@ -1,7 +1,9 @@
-"""Keys: values as bytes that sort like the values. Collections and indexes store them, so the format never changes.
+"""Encodes values as keys: bytes that sort like the values. The format is stored, so it never changes.
+
+Collections and indexes use these keys.
 
 - Equal values have the same key, and a smaller value has a smaller key.
-- No key is the beginning of another one, so more bytes can follow a key.
+- No key is a prefix of another key, so more bytes can follow a key.
 - A key depends on the value alone. So it survives a change from `int` to `float`, from `str` to an enum with the same
   values, or from `T` to `T | None`.
 
@@ -18,8 +20,8 @@ The first byte tells the kind of value, and kinds sort in this order:
     timedelta                   microseconds, in the same way
     tuple                       the keys of its items; then 0
 
-A member of an enum is its value, or its name if that value has no key. A key does not keep what equal values differ
-in: the sign of zero, the trailing zeros of a Decimal, or a time zone. A time with a zone is its instant.
+An enum member is encoded as its value, or as its name if that value has no key. A key drops the details in which equal
+values may differ: the sign of zero, the trailing zeros of a Decimal, or a time zone. A time with a zone is its instant.
 
 Since keys are plain bytes, SQLite and PostgreSQL order them alike, and need to know no types.
 """
@@ -63,19 +65,20 @@ _END = b"\x00"
 _INVERTED = bytes(range(255, -1, -1))
 _MICROSECOND = timedelta(microseconds=1)
 _YEAR_ONE = datetime.min  # noqa: DTZ901
-#: Every integer up to this one is a float.
+#: A float represents every integer up to this number exactly.
 _EXACT = 2**53
 
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """The keys of one annotation.
+    """Encodes the values of one annotation as sortable keys, and decodes them.
 
     Attributes:
-        kinds: the first bytes that they may have.
-        encode: returns the key of a value. Raises Misfit.
-        prefix: returns how all keys begin whose text, bytes or tuple begins with this one. Raises Misfit.
-        items: the shapes of a tuple's items.
+        kinds: The first bytes that the keys may have.
+        encode: Returns the key of a value. Raises Misfit.
+        prefix: Takes the start of a string, bytes or tuple, and returns the prefix that all matching keys share. Raises
+            Misfit.
+        items: For a tuple, the `shape` of each item.
     """
 
     kinds: frozenset[bytes]
@@ -86,7 +89,10 @@ class Keys:
 
     @property
     def shape(self) -> str:
-        """The kinds besides None, as in "(str, number)". It is stored, to notice that a class needs other keys."""
+        """A description of the keys' kinds besides None, such as "(str, number)".
+
+        It is stored, in order to notice that a changed class needs other keys.
+        """
         return " | ".join(sorted({_NAMES.get(kind, f"({self.items})") for kind in self.kinds - {NONE}})) or "None"
 
     def decode(self, key: bytes) -> Any:
@@ -95,7 +101,7 @@ class Keys:
 
 
 def keys_of(annotation: Any) -> Keys:
-    """Return the keys of an annotation. Raises ConfigurationError if its values have none."""
+    """Return the key encoder for an annotation. Raises ConfigurationError if its values cannot be keys."""
     try:
         return _keys(annotation)
     except RecursionError as error:
@@ -103,13 +109,17 @@ def keys_of(annotation: Any) -> Keys:
 
 
 def after(prefix: bytes) -> bytes:
-    """Return the smallest bytes that are larger than all that begin with this key, or with this prefix of keys."""
+    """Return the smallest bytes that sort after every key with this prefix: the exclusive end of a prefix scan."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1])
 
 
 def value_of(key: bytes) -> Any:
-    """Return the value of a key of any annotation: numbers are Decimals, and enums their values. Raises Misfit."""
+    """Decode a key without knowing its annotation: numbers become Decimals, and enum members their values.
+
+    Raises:
+        Misfit: The bytes are not a key.
+    """
     try:
         value, end = _read(key, 0)
     except (ValueError, LookupError, ArithmeticError, RecursionError) as error:
@@ -120,7 +130,10 @@ def value_of(key: bytes) -> Any:
 
 
 def item_hints(annotation: Any, count: int) -> Sequence[Any] | None:
-    """Return the annotations in a tuple, `count` of them if it has any length; None if the annotation has no tuple."""
+    """Return the annotations of a tuple's items, or None if the annotation allows no tuple.
+
+    For a tuple of any length, such as `tuple[int, ...]`, the item's annotation is repeated `count` times.
+    """
     for member in members_of(annotation):
         if isinstance(cls := get_origin(member) or member, type) and issubclass(cls, tuple):
             if (names := getattr(cls, "_fields", None)) is not None:
@@ -130,7 +143,7 @@ def item_hints(annotation: Any, count: int) -> Sequence[Any] | None:
 
 
 def has_kinds(annotation: Any, value: Any) -> bool:
-    """Return whether an annotation has keys of the kind of a `value_of`, and of the kinds of its items."""
+    """Return whether a value from `value_of` is of a kind that the annotation's keys have, and so are its items."""
     if isinstance(value, tuple) and (hints := item_hints(annotation, len(value))) is not None:
         return len(hints) == len(value) and all(map(has_kinds, hints, value))
     return untyped_key(value)[:1] in keys_of(annotation).kinds
@@ -138,7 +151,10 @@ def has_kinds(annotation: Any, value: Any) -> bool:
 
 @lru_cache(256)
 def without_key(header: bytes) -> bytes:
-    """Return a space's header with only the kinds of a dict's sample key. 0.2.0 kept the key, even if deleted."""
+    """Return a row space's header with its sample of a dict's key blanked, so that only the key's kinds remain.
+
+    Release 0.2.0 kept a real key in the header, even after that key was deleted.
+    """
     with suppress(ValueError, TypeError, Misfit):
         if header.startswith(b'["dict"'):
             kind, key_type, text = json.loads(header)
@@ -238,7 +254,7 @@ def _read_aware(number: int) -> datetime:
     return (_YEAR_ONE + nearest).replace(tzinfo=UTC if nearest == since else timezone(nearest - since))
 
 
-#: Kind → the bytes that follow it, and what makes a value of their number.
+#: Kind → how many bytes follow it, and the function that makes a value of those bytes, read as an integer.
 _FIXED: dict[bytes, tuple[int, Callable[[int], Any]]] = {
     NONE: (0, lambda _: None),
     _UUID: (16, lambda number: UUID(int=number)),
@@ -248,7 +264,7 @@ _FIXED: dict[bytes, tuple[int, Callable[[int], Any]]] = {
     _DURATION: (9, _read_span),
 }
 
-#: Class → its kinds, the classes that pass for it, and what makes their key. A subclass comes before its base.
+#: Class → its kinds, the classes accepted for it, and their encoder. A subclass comes before its base.
 _SCALARS: dict[type, tuple[tuple[bytes, ...], Any, Callable[[Any], bytes]]] = {
     NoneType: ((NONE,), NoneType, lambda _: NONE),
     bool: ((_NUMBER,), bool, _number),
@@ -265,7 +281,7 @@ _SCALARS: dict[type, tuple[tuple[bytes, ...], Any, Callable[[Any], bytes]]] = {
 
 
 def untyped_key(value: Any) -> bytes:
-    """Return the key of a value that has no annotation of its own: that of an enum's member, or of a literal."""
+    """Return a value's key from its runtime type alone. Enum members and literals have no annotation to go by."""
     if isinstance(value, Enum):
         try:
             return untyped_key(value.value)
@@ -342,7 +358,7 @@ def _as_subclass(value: Any, cls: Any) -> Any:
 
 
 def _as_number(value: Decimal, cls: type) -> Any:
-    """Return the number as this class if that has the same key, and else as it is."""
+    """Convert a decoded number to `cls` if that keeps its key. Otherwise return it as an int or a Decimal."""
     is_whole = value.is_finite() and value == value.to_integral_value()
     if cls is float and (float(value) == value or _number(float(value)) == _number(value)):
         return float(value)
@@ -356,7 +372,7 @@ def _no_prefix(annotation: Any, _: object) -> bytes:
 
 
 def _of_choices(annotation: Any, choices: Iterable[Any]) -> Keys:
-    """Return the keys of an enum or of literals. The value of an enum's member passes for the member."""
+    """Return the key encoder for an enum or for literals. It accepts a member's value in place of the member."""
     known: dict[bytes, Any] = {}
     for choice in choices:
         if known.setdefault(untyped_key(choice), choice) != choice:

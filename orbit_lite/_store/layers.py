@@ -1,6 +1,6 @@
-"""Where the records are: recent changes in memory, over tables that another thread writes.
+"""Keeps the recent changes of records in memory, layered over tables that another thread writes.
 
-The tables hold the state as of an earlier entry, so a look-up checks the newer changes first.
+The tables have the state as of an earlier entry, so a look-up checks the newer changes first.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 from orbit_lite.model.identifiers import actor_caches
 from orbit_proto.orbit import lite
 
-#: epoch, version, state. Version 0: the actor was claimed and has no record yet.
+#: (epoch, version, state). Version 0 means that the actor was claimed and has no record yet.
 Record: TypeAlias = tuple[int, int, bytes | None]
-#: Number of the span, index of the entry, result. A result of None: the transaction was aborted.
+#: (span of time, index of the entry, result). A result of None means that the transaction was aborted.
 Result: TypeAlias = tuple[int, int, str | None]
-#: Number of the span, id of a call, result.
+#: (span of time, id of a call, result).
 Answer: TypeAlias = tuple[int, str, str]
 #: The actor that scheduled the call, and the call.
 StoredCall: TypeAlias = tuple[str, lite.RecordedCall]
@@ -37,7 +37,14 @@ _Found = TypeVar("_Found", bound=tuple[Any, ...])
 
 
 class StoredSpace(NamedTuple):
-    """A `Space`, and the id under which its rows are stored. A cleared space gets an id that was never used."""
+    """The metadata of a space, which is a named set of an actor's rows: a `Space`, plus the id of its rows.
+
+    Attributes:
+        id: The id under which the rows are stored. A cleared space gets an id that was never used.
+        size: The number of rows, or None if the space has a floor.
+        floor: The space has no keys below this key.
+        header: A few bytes that belong to the space's owner, such as the end of a list.
+    """
 
     id: bytes
     size: int | None
@@ -81,17 +88,17 @@ def _sorted_keys() -> dict[Any, SortedKeys[Any]]:
 
 @dataclass(slots=True, eq=False)
 class Recent:
-    """What has changed since the tables were written. A value of None: deleted.
+    """The changes that the tables do not have yet. In the dicts, a value of None means deleted.
 
     Attributes:
-        since: index of the last entry before these changes.
-        numbers: the scheduled calls' numbers, by actor and name.
-        times: when a scheduled call is tried, and its number, in order; it may have changed since.
-        spaces: all spaces of an actor, by name.
-        rows: by the id of their space, and by key.
-        dropped: by the id of a space, the key below which its rows are garbage; None: all are.
-        index_keys: all of a saved actor's, packed. Each change of a record sets them; a claim does not.
-        size: bytes of the entries that made these changes, and of what `weight` does not count itself.
+        since: The index of the last entry before these changes.
+        numbers: The numbers of the scheduled calls, by actor and name.
+        times: (time of the next attempt, number) for scheduled calls, sorted. A call may have changed since.
+        spaces: All row spaces of each changed actor, by name.
+        rows: The changed rows, by the id of their space and by key.
+        dropped: By the id of a space, the key below which its rows are garbage; None if all its rows are.
+        index_keys: All index keys of each changed actor, packed. Each change of a record sets them; a claim does not.
+        size: The bytes of the entries that made these changes, plus the memory that `weight` does not count itself.
     """
 
     since: int = 0
@@ -114,11 +121,11 @@ class Recent:
 
     @property
     def weight(self) -> int:
-        """Bytes in memory, roughly."""
+        """An estimate of the bytes that these changes take in memory."""
         return self.size + OVERHEAD * (len(self.records) + len(self.results) + len(self.calls))
 
     def keep(self, actor: str, call: lite.RecordedCall) -> None:
-        """Note a scheduled call as it is now."""
+        """Store a new or changed scheduled call of an actor."""
         self.calls[call.number] = actor, call
         self.numbers.setdefault(actor, {})[call.name] = call.number
         self.size += len(call.arguments)
@@ -127,7 +134,10 @@ class Recent:
 
 
 class Tables(Protocol):
-    """The records as of an earlier entry. Ranges include their start and exclude their end; None is open."""
+    """Read access to the stored records as of an earlier entry.
+
+    Ranges include their start and exclude their end. An end of None means that the range has no upper bound.
+    """
 
     def record(self, actor: str) -> Record | None: ...
 
@@ -135,9 +145,10 @@ class Tables(Protocol):
         """Return the answers to calls of the actor that came more than once."""
 
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
-        """Return the result of a call of the actor, or of a transaction, for which `actor` is empty.
+        """Return the result of a call of the actor, or of a transaction if `actor` is empty.
 
-        spans: where to look for it, the latest first.
+        Args:
+            spans: The spans of time in which to look for the result, the latest first.
         """
 
     def call(self, number: int) -> StoredCall | None: ...
@@ -146,13 +157,13 @@ class Tables(Protocol):
         """Return the numbers of the actor's scheduled calls by name."""
 
     def due(self) -> Generator[tuple[int, int], None, None]:
-        """Yield time and number of the scheduled calls that are to be tried, earliest first. Close it at the end."""
+        """Yield (time, number) of the scheduled calls that are to be tried, earliest first. Close it at the end."""
 
     def calls_at(self, at_ms: int, limit: int) -> Sequence[StoredCall]:
-        """Return the scheduled calls that are tried next at a time, by number. at_ms: 0 for the parked ones."""
+        """Return the scheduled calls whose next attempt is at `at_ms`, by number. Parked calls have the time 0."""
 
     def calls_after(self, position: tuple[int, int], limit: int) -> Sequence[StoredCall]:
-        """Return the scheduled calls that follow a time and a number in the order of `due`."""
+        """Return the scheduled calls that follow a (time, number) position, in the order of `due`."""
 
     def number(self, actor: str, name: str) -> int | None:
         """Return the number of the actor's scheduled call of this name."""
@@ -170,21 +181,22 @@ class Tables(Protocol):
     def scan_rows(
         self, space: bytes, start: bytes, end: bytes | None, is_reversed: bool
     ) -> Generator[tuple[bytes, bytes], None, None]:
-        """Yield keys and values. Close it at the end."""
+        """Yield (key, value) for the rows of a space in a range of keys. Close the generator at the end."""
 
     def index_keys(self, actor: str) -> bytes:
         """Return the actor's packed index keys; empty if it has none."""
 
     def scan_index(self, index: str, start: Position, end: Position | None, is_reversed: bool) -> Iterator[Position]:
-        """Yield the entries of an index; see `entries_of`."""
+        """Yield the (key, actor) entries of an index in a range. `index` is its stored name; see `entries_of`."""
 
 
 class Layers:
-    """The recent changes, those before them, and the tables.
+    """Looks records up in three layers: the recent changes, the changes before those, and the tables.
 
     Attributes:
-        before: what is being written to the tables, or was written last.
-        skipped: how many outdated keys scans have passed since `take_recent`. Writing the changes removes them.
+        recent: The changes since the last write to the tables began.
+        before: The changes that are being written to the tables, or were written last.
+        skipped: How many outdated keys scans have passed since `take_recent`. Writing the changes removes those keys.
     """
 
     def __init__(self, tables: Tables, index: int) -> None:
@@ -196,7 +208,7 @@ class Layers:
         self._generation = actor_caches.generation
 
     def begin_layer(self, index: int) -> None:
-        """Make the recent changes those before. The tables must have all earlier ones."""
+        """Move `recent` to `before`, and begin an empty `recent`. The tables must already have the old `before`."""
         if len(self._versions) > _MOST_VERSIONS or self._generation != actor_caches.generation:
             self._versions, self._generation = {}, actor_caches.generation
         self._versions |= {actor: one and (one[0], one[1], None) for actor, one in self.before.records.items()}
@@ -219,9 +231,12 @@ class Layers:
     def merged(
         self, scans: Sequence[Iterable[_Found]], changed: Sequence[Container[Any]], field: int, is_reversed: bool
     ) -> Iterator[_Found]:
-        """Merge the scans of `recent`, `before` and the tables, omitting what a newer layer has changed.
+        """Merge the scans of `recent`, `before` and the tables, omitting items that a newer layer has changed.
 
-        changed: for each of the first two, the values of the items' `field` that it has changed.
+        Args:
+            scans: The three sorted scans, the newest layer first.
+            changed: The keys that `recent` has changed, and the keys that `before` has changed.
+            field: The position of that key in each item.
         """
         tagged = [zip(scan, repeat(depth)) for depth, scan in enumerate(scans)]
         for found, depth in merge(*tagged, reverse=is_reversed):

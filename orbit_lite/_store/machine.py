@@ -1,4 +1,4 @@
-"""RecordsMachine: the replicated state machine "actors", with its file."""
+"""The replicated state machine "actors", which applies Raft's entries to the records and keeps them in SQLite."""
 
 from __future__ import annotations
 
@@ -46,14 +46,14 @@ ACTORS: Final = "actors"
 MOVED: Final = "the cluster has moved its records to a database: restart this node with the same `state` as the others"
 _EMPTIED: Final = "this node gets the records of actors from another member, and has none until then"
 
-#: Bytes of buffered changes that trigger a write, that make this node's journal wait for the write before, and that
-#: make the event loop wait for it.
+#: Three limits on the bytes of buffered changes. The first triggers a write. At the second, this node's journal waits
+#: for the running write. At the third, the event loop waits for it.
 _WRITE_BYTES: Final = 2 << 20
 _BACKLOG_BYTES: Final = 8 << 20
 _MOST_BYTES: Final = 2 * LARGEST_TRANSACTION
-#: Seconds for which the journal waits.
+#: The most seconds for which the journal waits for that write.
 _BACKLOG_PATIENCE: Final = 1.0
-#: Outdated keys that scans may pass before that triggers a write, too.
+#: A write is also triggered once scans have passed so many outdated keys.
 _MOST_SKIPPED: Final = 10_000
 #: The first byte of an entry that has only the field `move`.
 _MOVE: Final = bytes(lite.RecordsEntry(move=lite.RecordsMove("-")))[:1]
@@ -63,10 +63,14 @@ _IDLE_MS: Final = 5_000
 
 
 class RecordsMachine:
-    """A LargeStateMachine and a Store: applies entries in the event loop, and writes their effects in a thread.
+    """Keeps the records of actors: applies entries in the event loop, and writes their effects to SQLite in a thread.
 
-    folder: holds the file, which belongs to `owner`; None: everything is in memory, and the machine has no thread.
-    withheld: the names of the versions of entries that `compatible_with` holds back.
+    It implements both LargeStateMachine and Store.
+
+    Args:
+        folder: The folder of the SQLite file. With None, everything is in memory, and the machine has no thread.
+        owner: The id of the log to which the file belongs.
+        withheld: The names of the versions of entries that the setting `compatible_with` forbids.
     """
 
     command_version = ENTRY_VERSION
@@ -75,7 +79,12 @@ class RecordsMachine:
     _optional = (f"{ACTORS}.v4", f"{ACTORS}.v5")
 
     def __init__(self, folder: Path | None = None, *, owner: str = "", withheld: frozenset[str] = frozenset()) -> None:
-        """Raises StoreFailed; ConfigurationError for a file of a newer format."""
+        """Open or create the records file.
+
+        Raises:
+            StoreFailed: The file cannot be opened.
+            ConfigurationError: The file has a newer format.
+        """
         self._folder = folder
         self._owner = owner
         self._withheld = withheld  # `Machines` looks for this name in every state machine
@@ -86,32 +95,36 @@ class RecordsMachine:
         self._file_lock = threading.Lock()  # held to open the file by its name, or to replace it; before `_lock`
         self._writing: Future[Any] = Future()
         self._writing.set_result(None)
-        self._erasing: Future[str] | None = None  # it takes the place of a write
+        self._erasing: Future[str] | None = None  # a running erasure takes the place of a write
         self._may_erase = True
         self._clock_ms = self._advanced_ms = 0
         self._is_whole = True  # no entry was applied in part
         self._is_restored = True  # no other member's records are about to replace these
-        self._is_emptied = False  # the records have made room for those
+        self._is_emptied = False  # the records were deleted, to make room for another member's
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
         #: Called after an entry that has scheduled or changed calls.
         self.on_recorded: Callable[[], None] | None = None
         self.is_soon: Callable[[float], bool] = lambda _: True
         #: Called after an entry with transactions, with their actors. These are locked until their nodes apply it.
         self.on_transacted: Callable[[Sequence[str]], None] | None = None
-        #: Takes the index, the releases and the homes of an entry, whatever the entry does to the records.
+        #: Called with an entry's index, releases and homes, whatever the entry does to the records.
         self.on_homes: Callable[[int, Sequence[str], Sequence[str]], None] = lambda index, releases, homes: None
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
-        """See `Records.on_transaction`. The listener must not raise."""
+        """Call `listener` when an entry ends a transaction whose id is in `wanted`. The listener must not raise."""
         self._listeners.append((listener, wanted))
 
     @property
     def applied_index(self) -> int:
-        """See LargeStateMachine."""
+        """The index of the last log entry that was applied."""
         return self.state.head.index
 
     def _is_in_database(self, entries: Iterable[LogEntry]) -> bool:
-        """Return whether the records have moved, so that a backup lacks them. entries: the file may lack these."""
+        """Return whether the cluster has moved its records to PostgreSQL, so that a backup lacks them.
+
+        Args:
+            entries: Log entries that the file may not have yet. One of them may order the move.
+        """
         head = self.state.head
         commands = (entry.command for entry in entries if entry.index > head.index)
         ours = (one.data for one in commands if isinstance(one, LiteCommand) and one.kind == ACTORS)
@@ -119,10 +132,10 @@ class RecordsMachine:
         return bool(head.moved_to) or any(not (move.only_if_empty and (head.records or head.calls)) for move in moves)
 
     def advance_clock(self) -> int:
-        """Return the time for the next entry, by which results expire.
+        """Return the cluster's clock in milliseconds for the next entry. Kept results expire by this clock.
 
-        It stays close to that of the last entry. So members agree on it regardless of when they started, and an outage
-        expires no result that a caller still has to ask for.
+        The clock stays close to the time of the last entry. So members agree on it regardless of when they started, and
+        an outage expires no result that a caller still has to ask for.
         """
         last, now = self.state.head.now_ms, time.monotonic_ns() // 1_000_000
         self._clock_ms = min(max(last, self._clock_ms + now - self._advanced_ms), last + _IDLE_MS)
@@ -130,7 +143,11 @@ class RecordsMachine:
         return self._clock_ms
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply an entry. Raises StoreFailed, StoreCorrupt, ParseError: then this node cannot continue."""
+        """Apply a log entry to the records, and return the encoded reply.
+
+        Raises:
+            StoreFailed, StoreCorrupt, ParseError: This node cannot continue.
+        """
         entry, state = read_entry(data), self.state
         self.advance_clock()  # else each member would add the same pause to the clock
         try:
@@ -154,14 +171,21 @@ class RecordsMachine:
         return reply
 
     def _pass_over(self, index: int, data: bytes) -> None:
-        """Take an entry that the file has already. The directory is only as far as the log, and needs its homes."""
+        """Replay an entry that the file already has: only give its homes and releases to the directory.
+
+        The directory is rebuilt from the log, so it still needs them.
+        """
         if may_have_homes(data):
             entry = read_entry(data)
             if entry.homes or entry.releases:
                 self.on_homes(index, entry.releases, entry.homes)
 
     def _tell_ends(self, index: int, entry: Entry, data: bytes) -> None:
-        """Tell the listeners which of their transactions an entry has ended. data: its reply."""
+        """Tell the listeners which of their transactions an entry has committed or aborted.
+
+        Args:
+            data: The entry's encoded reply.
+        """
         for listener, wanted in self._listeners:
             if not wanted:
                 continue
@@ -178,7 +202,10 @@ class RecordsMachine:
                     listener(TransactionEnd(transaction, index))
 
     def _backlog(self) -> Awaitable[object] | None:
-        """See Store. If the write fails, the next entry raises its error."""
+        """Return an awaitable that delays the journal while the file is far behind, or None if it is not.
+
+        If the running write fails, the next entry raises its error.
+        """
         if self.state.recent.weight < _BACKLOG_BYTES or self._writing.done() or self._writing is self._erasing:
             return None
         return asyncio.to_thread(wait, [self._writing], _BACKLOG_PATIENCE)
@@ -194,15 +221,15 @@ class RecordsMachine:
             self._fail(error)
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
-        """See Store."""
+        """Run a query function on the records, and return its result."""
         return self.ask(lambda state: question(self._unless_emptied(state)))
 
     async def _life(self, actor: str, epoch: int) -> Life | None:
-        """See Store."""
+        """Return the actor's record for the activation with this epoch, or None if the actor was claimed again."""
         return self.ask(lambda state: self._unless_emptied(state).life(actor, epoch))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
-        """See Store."""
+        """Answer each question about rows or indexes with a page, all as of one moment."""
         if self.state.head.moved_to:
             raise StateUnavailable(MOVED)
         return self.ask(lambda state: [answer(self._unless_emptied(state), question) for question in questions])
@@ -213,21 +240,24 @@ class RecordsMachine:
         return state
 
     async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
-        """See Store."""
+        """Return the scheduled calls to make next, except those `under_way`. The last call may not be due yet."""
         return self.due(limit, under_way, now_ms) if limit else []
 
     def is_alive(self, actor: str, epoch: int) -> bool:
-        """See Store."""
+        """Return whether the activation with this epoch is the actor's latest, as far as this node knows."""
         record = self.ask(lambda state: state.version_of(actor))
         return record is not None and record[0] == epoch
 
     def counts(self) -> Counts:
-        """See Store."""
+        """Return the numbers of records, scheduled calls and parked calls, and when the next call is due."""
         head = self.state.head
         return Counts(head.records, head.calls, head.parked, next((call.at_ms for _, call in self.due(1)), None))
 
     def life(self, actor: str, epoch: int) -> Life | None:
-        """See `RecordsState.life`. Raises as `apply` does."""
+        """Return the actor's record for the activation with this epoch, or None if the actor was claimed again.
+
+        Raises as `apply` does.
+        """
         return self.ask(lambda state: state.life(actor, epoch))
 
     def result(self, call: str, actor: str = "") -> Result | None:
@@ -235,11 +265,11 @@ class RecordsMachine:
         return self.ask(lambda state: state.result(call, actor))
 
     def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
-        """See `RecordsState.due`. Raises as `apply` does."""
+        """Return the scheduled calls to try next, earliest first; see `RecordsState.due`. Raises as `apply` does."""
         return self.ask(lambda state: state.due(limit, skip, until_ms))
 
     def calls_of(self, actor: str) -> list[lite.RecordedCall]:
-        """See `RecordsState.calls_of`. Raises as `apply` does."""
+        """Return the calls that an actor has scheduled, ordered by number. Raises as `apply` does."""
         return self.ask(lambda state: state.calls_of(actor))
 
     def _write_soon(self) -> None:
@@ -274,7 +304,7 @@ class RecordsMachine:
         self._in_turn(self._begin_to_write)
 
     def _in_turn(self, begin: Callable[[], Future[_Answer]]) -> _Answer:
-        """Begin work on the tables once no other is running, and return its result."""
+        """Wait until no other work runs on the tables, start new work with `begin`, and return its result."""
         try:
             while True:
                 writing = self._writing
@@ -290,7 +320,11 @@ class RecordsMachine:
             self._fail(error)
 
     def _erase(self, *, with_answers: bool) -> str:
-        """See `SqliteTables.erase`. Entries are applied meanwhile. Not for the event loop. Raises as `apply` does."""
+        """Remove all traces of deleted data from the file. Return what prevented that, or an empty string.
+
+        Entries are applied meanwhile. This blocks, so do not call it in the event loop. It raises as `apply` does. See
+        `SqliteTables.erase`.
+        """
 
         def begin() -> Future[str]:
             if self._thread is None or not self._is_restored or not self._may_erase:
@@ -305,18 +339,18 @@ class RecordsMachine:
         return self._in_turn(begin)
 
     def _stop_erasing(self) -> None:
-        """Make `_erase` return soon, now and later."""
+        """Interrupt a running `_erase`, and make all later calls of it return at once."""
         with self._lock:
             self._may_erase = False
             self._interrupt_erasure()
 
     def _interrupt_erasure(self) -> None:
-        """The caller must hold the lock."""
+        """Interrupt the erasure, if one is running. The caller must hold the lock."""
         if self._writing is self._erasing and not self._writing.done():
             self._tables.interrupt()
 
     def sync(self) -> None:
-        """See LargeStateMachine."""
+        """Write all applied entries to the file, and make the file durable."""
         self.flush()
         try:
             with self._file_lock:
@@ -325,7 +359,10 @@ class RecordsMachine:
             self._fail(error)
 
     def snapshot(self) -> tuple[int, Iterator[bytes]]:
-        """See LargeStateMachine. The pieces raise StoreFailed if the disk has no room for what changes meanwhile."""
+        """Return the index of the file's last entry, and a copy of the file as a stream of pieces.
+
+        The stream raises StoreFailed if the disk has no room for the pages that change while it is read.
+        """
         while True:
             self.flush()  # which also deletes some garbage
             begun = self._in_turn(partial(self._submit, self._begin_copy))
@@ -343,7 +380,10 @@ class RecordsMachine:
         return done
 
     def _begin_copy(self) -> tuple[int, SizedPieces] | Exception | None:
-        """Return a snapshot; None while it would have dropped rows. An error is returned, so that writes go on."""
+        """Begin a snapshot of the file, or return None while the file still has dropped rows to delete.
+
+        An error is returned instead of raised, so that later writes go on.
+        """
         try:
             if self._tables.has_garbage():
                 return None
@@ -362,7 +402,7 @@ class RecordsMachine:
                 self._fail(error)
 
     def _check_records(self) -> None:
-        """Read the whole file, for a copy that nobody checks on its arrival. Raises as `apply` does."""
+        """Check the whole file for damage, before a copy that its receiver will not check. Raises as `apply` does."""
         if self._folder is None:
             return
         try:
@@ -372,7 +412,10 @@ class RecordsMachine:
             self._fail(error)
 
     def export(self) -> Iterator[Recent]:
-        """Yield all rows in batches, once the records are sealed. Not for the event loop. Raises as `apply` does."""
+        """Yield the whole content of the tables in batches. Call this only once the records no longer change.
+
+        This blocks, so do not call it in the event loop. It raises as `apply` does.
+        """
         self.flush()
         with nullcontext(self._tables) if self._folder is None else closing(SqliteTables(self._tables.path)) as tables:
             try:
@@ -381,7 +424,10 @@ class RecordsMachine:
                 self._fail(error)
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
-        """See Store. Records in memory have one connection, which only this thread uses, so they are copied."""
+        """Return a context manager that opens a read-only view of the records, for use in another thread.
+
+        Records in memory have one connection, which only this thread uses, so they are copied.
+        """
         if self._folder is not None:
             return reading(self._reopen)
         copy = self._reopen()
@@ -396,7 +442,10 @@ class RecordsMachine:
             return SqliteTables(self._tables.path)
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
-        """See LargeStateMachine. The old records go first if the disk is short of room for both."""
+        """Replace all records with a snapshot as of entry `index`, which arrives as a stream of pieces.
+
+        The old records are deleted first if the disk has too little room for both.
+        """
         self._is_restored = False
         self.flush()
         try:
@@ -417,7 +466,7 @@ class RecordsMachine:
         self._is_restored = True
 
     def _replace_with(self, draft: Path | None) -> None:
-        """Take the records of a closed draft, or none."""
+        """Replace the records with the closed SQLite file `draft`, or with empty tables if it is None."""
 
         def replace_at_once() -> Future[Any]:
             self._replace_tables(draft)  # under the lock, so that the event loop asks no closed tables
@@ -466,9 +515,10 @@ def _copy_of_memory(tables: SqliteTables) -> tuple[int, SizedPieces]:
 
 
 class LoneLog:
-    """The log of a node without consensus: it holds nothing, and applies each entry at once to a machine in memory.
+    """The log of a node without consensus: it stores nothing, and applies each entry at once to a machine in memory.
 
-    check: raises OrbitError when the node is not alone.
+    Args:
+        check: Called before each entry. It raises OrbitError when the node is not alone.
     """
 
     _is_private = True
@@ -478,6 +528,6 @@ class LoneLog:
         self._check = check
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
-        """See `RaftConsensus.propose`."""
+        """Apply an entry to the machine at once, and return its reply. This stands in for `RaftConsensus.propose`."""
         self._check()
         return self._machine.apply(self._machine.applied_index + 1, data)

@@ -1,4 +1,4 @@
-"""What the journal, the deliveries and operators need from the store of records."""
+"""The interface that the journal, the delivery of scheduled calls and the admin tools need from a store of records."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ _Answer = TypeVar("_Answer")
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """How many records, scheduled calls and parked calls there are. next_ms: when the next call is due, if any."""
+    """How many records, scheduled calls and parked calls a store has.
+
+    Attributes:
+        next_ms: When the next scheduled call is due, or None if there is none.
+    """
 
     records: int = 0
     calls: int = 0
@@ -32,25 +36,25 @@ class Store(Protocol):
 
     #: Called after an entry that has scheduled or changed calls.
     on_recorded: Callable[[], None] | None
-    #: Whether a time comes before the next look at the calls. If no new call does, `on_recorded` is not needed.
+    #: Returns whether a time comes before the next poll for due calls. `on_recorded` is needed only for such calls.
     is_soon: Callable[[float], bool]
-    #: See `Records.reports_commits`.
+    #: Whether listeners on every node hear of commits. If not, coordinators notify the actors' nodes.
     reports_commits: bool
     #: Whether a commit that is larger than an entry must come in parts. If not, it gets an entry of its own.
     _needs_parts: bool
 
     @property
     def applied_index(self) -> int:
-        """See `Records.index`."""
+        """The index of the last entry that this node knows to be applied. It may lag; see `Records.index`."""
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
-        """See `Records.on_transaction`."""
+        """Call `listener` when a transaction whose id is in `wanted` ends; see `Records.on_transaction`."""
 
     def is_alive(self, actor: str, epoch: int) -> bool:
-        """See `Records.is_alive`."""
+        """Return whether the activation with this epoch is the actor's latest, as far as this node knows."""
 
     def counts(self) -> Counts:
-        """Return what the store holds, as far as this node knows."""
+        """Return the numbers of records and scheduled calls in the store, as far as this node knows."""
 
     def _backlog(self) -> Awaitable[object] | None:
         """Return what to wait for before the next entry, if the store is far behind with writing the earlier ones."""
@@ -59,16 +63,23 @@ class Store(Protocol):
         """Run a query function on the records. It may run several times, and must change nothing."""
 
     async def _life(self, actor: str, epoch: int) -> Life | None:
-        """Return the life that this node's claim has just begun; None if it is known to have ended."""
+        """Return the actor's record for the activation that this node's claim has just begun.
+
+        Return None if that activation is known to have ended.
+        """
 
     async def _pages(self, questions: Sequence[Question]) -> Sequence[Page]:
-        """See `Records.read`."""
+        """Answer each question about rows or indexes with a page, all as of one moment; see `Records.read`."""
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
-        """Return what opens the store as of now or later. Call this in the event loop, and use the result elsewhere."""
+        """Return a context manager that opens a read-only view of the store, as of now or later.
+
+        Call this in the event loop, and enter the context manager in another thread.
+        """
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> Sequence[StoredCall]:
         """Return the scheduled calls that this node should make next, the earliest first. Some may not be due yet.
 
-        under_way: the numbers of calls already in flight.
+        Args:
+            under_way: The numbers of the calls that are already in flight.
         """

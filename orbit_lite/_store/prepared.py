@@ -1,13 +1,13 @@
 """Prepared state: how a durable actor waits for the outcome of a two-phase commit.
 
-The actor runs all operations in one turn, and commits what they did in a form that has not taken effect yet:
+The actor runs all operations in one turn, and commits their effects in a form that is not yet visible:
 
-- its record holds the states before and after. Nobody can activate the actor on such a record, so it waits, even on
-  another node after a crash.
-- it keeps its index keys, and reserves the unique keys that it would gain.
-- the rest of the change, if there is any, lies in rows of a space of its own: rows, scheduled calls and index keys.
+- Its record has the states before and after. Nobody can activate the actor on such a record, so the actor waits, even
+  on another node after a crash.
+- It keeps its index keys, and reserves the unique keys that it would gain.
+- The rest of the change (rows, scheduled calls and index keys) is stored in the rows of a separate space.
 
-The outcome needs neither the actor's class nor a check that could fail, so a prepared actor can always commit.
+Applying the outcome needs neither the actor's class nor a check that could fail, so a prepared actor can always commit.
 """
 
 from __future__ import annotations
@@ -35,7 +35,14 @@ _MARK: Final = b"\x00"
 
 @dataclass(frozen=True, slots=True)
 class PreparedState:
-    """before, after: the state without and with the transaction. parts: how many rows have the rest of the change."""
+    """The record of an actor that waits for the outcome of a two-phase commit.
+
+    Attributes:
+        transaction: The id of the transaction.
+        before: The actor's state if the transaction aborts.
+        after: The actor's state if the transaction commits.
+        parts: How many rows store the rest of the change.
+    """
 
     transaction: str
     before: bytes
@@ -43,13 +50,13 @@ class PreparedState:
     parts: int = 0
 
     def to_bytes(self) -> bytes:
-        """Return the record; `prepared_state` reads it. Without parts, every release does."""
+        """Encode this as an actor's record, for `prepared_state` to decode. Without parts, every release reads it."""
         items = [self.transaction, _text(self.before), _text(self.after)]
         return _MARK + json.dumps([*items, self.parts] if self.parts else items).encode()
 
 
 def prepared_state(record: bytes | None) -> PreparedState | None:
-    """Return what a record holds for a transaction; None for the record of an actor that is free."""
+    """Decode the record of an actor that a two-phase commit has prepared. Return None for any other record."""
     if record is None or not record.startswith(_MARK):
         return None
     try:
@@ -65,7 +72,15 @@ def committed_state(record: bytes | None) -> bytes | None:
 
 
 def prepare(change: Change, transaction: str, before: bytes, keys_before: Sequence[IndexKey]) -> Change:
-    """Return the change that prepares another one. Raises InvocationFailed if that is impossible."""
+    """Turn a change into its prepared form, which saves it for a two-phase commit without making it take effect.
+
+    Args:
+        before: The actor's state before the change.
+        keys_before: The actor's index keys before the change.
+
+    Raises:
+        InvocationFailed: The change deletes the state, or is past a limit.
+    """
     if change.state is None:
         raise InvocationFailed.because("an operation of a two-phase commit cannot delete the state")
     spaces, keys, parts = {}, [], []
@@ -88,7 +103,12 @@ def prepare(change: Change, transaction: str, before: bytes, keys_before: Sequen
 
 
 def committed(actor: AddressableReference, claimed: Life, prepared: PreparedState, parts: Sequence[bytes]) -> Change:
-    """Return the change that gives a prepared actor what the operations did. parts: the rows of the space PREPARED."""
+    """Return the change that commits a prepared actor: it applies the effects of the transaction's operations.
+
+    Args:
+        claimed: The actor's record, as its claim has returned it.
+        parts: The rows of the actor's space PREPARED.
+    """
     if len(parts) != prepared.parts:
         raise StorageError(f"a prepared actor has {len(parts)} of the {prepared.parts} parts of its change")
     change = Change(actor, claimed.epoch, claimed.version, claimed.version + 1, prepared.after)
@@ -117,7 +137,7 @@ def _pack(change: Change) -> bytes:
 
 
 def _unpack(data: bytes, change: Change) -> Change:
-    """Return the change with what `_pack` has written. It clears the space PREPARED."""
+    """Return the change with the rows, scheduled calls and index keys from `_pack`. It clears the space PREPARED."""
     packed, calls, cancelled, keys = json.loads(data)
     spaces = {
         name: SpaceChange({_data(key): _data(value) for key, value in rows}, is_cleared, _data(floor), _data(header))

@@ -1,4 +1,4 @@
-"""Answers the questions of model/_rows.py from the records as of one entry."""
+"""Answers queries for rows, index entries and actors (see model/_rows.py) from the records as of one entry."""
 
 from __future__ import annotations
 
@@ -32,7 +32,11 @@ _Item = TypeVar("_Item")
 
 
 def answer(state: RecordsState, question: Question) -> Page:
-    """Return the page for a question. Raises CommitRefused for rows of an activation that has ended."""
+    """Return one page of results for a query about rows, an index or actors.
+
+    Raises:
+        CommitRefused: The query asks for rows in the name of an activation that has ended.
+    """
     if isinstance(question, GetRows | ScanRows):
         return _rows(state, question)
     if isinstance(question, GetActors):
@@ -42,7 +46,11 @@ def answer(state: RecordsState, question: Question) -> Page:
 
 
 def _page(found: Iterable[_Found], limit: int, load: Callable[[_Found], tuple[_Item, int]]) -> tuple[list[_Item], bool]:
-    """Return the items that fit into a page, and whether there are more. load: returns an item and its bytes."""
+    """Load as many of the found items as fit into a page. Return them, and whether there are more.
+
+    Args:
+        load: Returns an item and its size in bytes.
+    """
     items: list[_Item] = []
     room, limit = PAGE_BYTES, min(max(limit, 1), PAGE_ITEMS)
     for one in found:

@@ -1,8 +1,9 @@
-"""How a change alters an actor's rows, and how they are read.
+"""Reads and changes the rows of actors, such as the items of their collections.
 
-Rows are stored under the id of their space. To clear a space or to delete its actor forgets the id, and to raise its
-floor hides the keys below. So neither touches a row: the tables delete that garbage later, in pieces. The cost of a
-call therefore follows the rows that it names, not the size of its collections.
+An actor's rows are grouped into named *spaces*, and stored under the id of their space. Clearing a space or deleting
+its actor only forgets the id. Raising a space's *floor* only hides the keys below it. Neither touches a row: the tables
+delete that garbage later, in pieces. So the cost of a call depends on the rows that it names, not on the size of its
+collections.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ NO_SPACE: Final = StoredSpace(b"", 0, b"", b"")
 
 
 def pack_spaces(spaces: Mapping[str, StoredSpace]) -> bytes:
-    """Return an actor's spaces as they are stored; empty if it has none."""
+    """Encode the metadata of an actor's row spaces for storage. Without spaces, return empty bytes."""
     listed = {name: [one.id.hex(), one.size, one.floor.hex(), one.header.hex()] for name, one in spaces.items()}
     return json.dumps(listed).encode() if spaces else b""
 
 
 def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
-    """Read what `pack_spaces` returned."""
+    """Decode the metadata of an actor's row spaces, which `pack_spaces` has encoded."""
     if not packed:
         return {}
     return {
@@ -45,7 +46,7 @@ def new_space_id(change: Change, epoch: int, name: str) -> bytes:
 
 
 class Rows:
-    """The rows of all actors."""
+    """Reads and changes the rows of all actors, across the recent changes and the tables."""
 
     def __init__(self, layers: Layers) -> None:
         self._layers = layers
@@ -90,7 +91,11 @@ class Rows:
     # ------------------------------------------------------------ changes
 
     def apply(self, change: Change, epoch: int) -> None:
-        """Change the spaces of an actor. epoch: the real one, if that of the change is UNCLAIMED."""
+        """Apply a change's row operations to its actor's spaces.
+
+        Args:
+            epoch: The actor's real epoch. It differs from the change's epoch if that is UNCLAIMED.
+        """
         recent = self._layers.recent
         earlier = recent.spaces.get(change.stored_actor) or (self.spaces(change.stored_actor) if change.read else {})
         spaces = recent.spaces[change.stored_actor] = {**earlier}
@@ -127,7 +132,7 @@ class Rows:
         return tuple.__new__(StoredSpace, (space_id, size, floor, header if change.header is None else change.header))
 
     def write(self, space_id: bytes, rows: Mapping[bytes, bytes | None]) -> None:
-        """Write or delete rows, without counting them."""
+        """Write rows, or delete those whose value is None, without updating the space's row count."""
         if rows:
             recent = self._layers.recent
             recent.rows.setdefault(space_id, {}).update(rows)

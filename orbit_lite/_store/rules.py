@@ -1,17 +1,17 @@
 """The records of all durable actors as of one log entry, and the rules by which an entry changes them.
 
-- **A life** of an actor begins with a claim, and its epoch is the index of the claim's entry. A change is valid only if
-  its epoch is that of the actor's latest life, and if it builds on the record's current version.
+- **An activation** of an actor begins with a claim, and its epoch is the index of the claim's entry. A change is valid
+  only if it has the epoch of the actor's latest activation, and if it builds on the record's current version.
 - **A creation** is a claim and the first change in one. It is valid only if the actor has neither a record nor a claim,
-  so it ends no life. And it replaces no answer that a deleted actor has left, so its call takes effect once.
-- **An entry applies once.** Its author numbers its entries and sends one at a time, so the last reply to each author is
-  enough to detect a duplicate.
+  so it ends no activation. And it replaces no answer that a deleted actor has left, so its call takes effect once.
+- **An entry applies once.** Its author (a node's journal) numbers its entries and sends one at a time, so the last
+  reply to each author is enough to detect a duplicate.
 - **Results** of calls and transactions are kept for two to three spans of `SPAN_MS` by the cluster's clock, which the
   entries carry. So every replica forgets them at the same entry. An attempt to commit a transaction that began before
   the oldest results is refused, because nobody knows any more whether it was aborted.
 - **A scheduled call** disappears in the entry in which its receiver commits the answer.
-- **The parts** of a large commit are rows in a space of their author's. They go when a commit names them, when their
-  author begins anew, or when it is forgotten.
+- **The parts** of a large commit are rows in a space that belongs to their author. They are deleted when a commit names
+  them, when their author begins another large commit, or when the author is forgotten.
 """
 
 from __future__ import annotations
@@ -50,7 +50,8 @@ __all__ = [
     "Tables",
 ]
 
-#: How an id ends that nobody repeats. Such a transaction saves no `ACTORS_OF`, so any restore puts it in doubt.
+#: Matches the end of a generated transaction id, which nobody repeats. Such a transaction saves no `ACTORS_OF`, so any
+#: restore puts it in doubt.
 _GENERATED: Final = re.compile(r"[^0-9a-f]?[0-9a-f]{24}").fullmatch
 #: Results expire in groups, one group per span of time.
 SPAN_MS: Final = int(ANSWERS_KEPT * 1000 / 2)
@@ -62,13 +63,19 @@ _EPOCH: Final = b"\x08"
 
 @dataclass(slots=True)
 class Head:
-    """The metadata stored with the rows. The names of its fields are part of the file's format.
+    """The store's metadata, which is saved with the records. The names of its fields are part of the file's format.
 
-    index: the last applied entry's index. now_ms: the cluster's clock. horizon: results of entries up to this one may
-    be forgotten. spans: number → index of the span's last entry. last_number: the number of the newest scheduled call.
-    authors: recent author → number and span of its last entry, and the reply. records, calls, parked: how many records
-    and scheduled calls there are, and how many calls are no longer retried. moved_to: the id of the database that
-    has the records now; they do not change here any more.
+    Attributes:
+        index: The index of the last applied entry.
+        now_ms: The cluster's clock.
+        horizon: The results of entries up to this index may be forgotten.
+        spans: For each span of time, by its number, the index of its last entry.
+        last_number: The number of the newest scheduled call.
+        authors: For each journal that has written recently: the number, span and reply of its last entry.
+        records: How many records there are.
+        calls: How many scheduled calls there are.
+        parked: How many scheduled calls are no longer retried.
+        moved_to: The id of the database to which the records have moved, if any. They no longer change here.
     """
 
     index: int = 0
@@ -88,12 +95,18 @@ def _refused(reason: str) -> lite.RefusedCommit:
 
 
 def _parts_of(author: str) -> StoredSpace:
-    """Return the space for an author's parts. Its id is longer than that of any actor's space."""
+    """Return the row space in which a journal's large commit is collected. Its id is longer than any actor's."""
     return NO_SPACE._replace(id=f"the parts of a commit by {author}".encode())
 
 
 class RecordsState(Layers):
-    """tables: may do I/O; `take_recent` returns what they lack."""
+    """The records of all durable actors: answers look-ups, and applies log entries under the rules of a commit.
+
+    Changes stay in memory until `take_recent` hands them over for writing.
+
+    Args:
+        tables: The stored records. Reading them may do I/O.
+    """
 
     #: The last entry has made no scheduled call due before this time.
     first_due: float = 0
@@ -106,7 +119,7 @@ class RecordsState(Layers):
         self.indexes = IndexEntries(self)
 
     def take_recent(self) -> Recent:
-        """Return what has changed since the last call. It must be in the tables before the next call."""
+        """Return the changes since the last call. The caller must write them to the tables before the next call."""
         self.begin_layer(self.head.index)
         return self.before
 
@@ -154,7 +167,9 @@ class RecordsState(Layers):
     def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
         """Return the scheduled calls that are to be tried next, the earliest first.
 
-        skip: numbers to leave out. until_ms: the first call after this time is the last one.
+        Args:
+            skip: The numbers of calls to leave out.
+            until_ms: The list ends with the first call that is due after this time.
         """
         for times in (self.before.times, self.recent.times):  # else each scan would pass all calls that have ended
             while times and ((first := self.call(times[0][1])) is None or first[1].at_ms != times[0][0]):
@@ -170,9 +185,10 @@ class RecordsState(Layers):
         return list(found.values())
 
     def calls_after(self, position: tuple[int, int], limit: int) -> tuple[list[StoredCall], tuple[int, int] | None]:
-        """Return about `limit` scheduled calls, and the position at which more may follow; None if none does.
+        """Return a page of about `limit` scheduled calls, and the position of the next page, or None after the last.
 
-        position: a time at which calls are tried next, which is above 0, and a call's number.
+        Args:
+            position: The (time of the next attempt, number) after which the page begins. The time is above 0.
         """
         written = self.tables.calls_after(position, limit)
         end = (written[-1][1].at_ms, written[-1][1].number) if len(written) == limit else None
@@ -197,7 +213,7 @@ class RecordsState(Layers):
         return self.calls_at(0, limit) if self.head.parked else []
 
     def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
-        """See `Tables`."""
+        """Return the scheduled calls whose next attempt is at `at_ms`, by number. Parked calls have the time 0."""
         changed = self.before.calls | self.recent.calls
         calls = [stored for stored in changed.values() if stored is not None and stored[1].at_ms == at_ms]
         calls += [
@@ -216,7 +232,10 @@ class RecordsState(Layers):
     # ------------------------------------------------------------ entries
 
     def apply(self, index: int, entry: Entry) -> bytes:
-        """Apply an entry and return the reply. Afterwards the entry has the commits that its parts stood for."""
+        """Apply a log entry, and return its encoded reply.
+
+        In `entry.commits`, a placeholder for a large commit is replaced by the commit that its parts make up.
+        """
         head = self.head
         head.index, self.first_due = index, 0 if entry.updates else math.inf
         if entry.now_ms > head.now_ms:
@@ -269,7 +288,7 @@ class RecordsState(Layers):
 
     @property
     def oldest_span(self) -> int:
-        """The first span whose results are kept."""
+        """The number of the oldest span of time whose results are still kept."""
         return self._span - _SPANS_KEPT
 
     def _is_kept(self, span: int) -> bool:
@@ -278,7 +297,7 @@ class RecordsState(Layers):
     # ------------------------------------------------------------ commits
 
     def _keep_part(self, author: str, position: int, part: bytes) -> None:
-        """Keep a part of a commit, unless the one before it is gone."""
+        """Store one part of a large commit, unless the part before it is missing."""
         space = _parts_of(author)
         if not position:
             self._take_parts(author)
@@ -287,7 +306,7 @@ class RecordsState(Layers):
         self.rows.write(space.id, {position.to_bytes(4): part})
 
     def _take_parts(self, author: str) -> list[bytes]:
-        """Delete an author's parts, and return them."""
+        """Delete the parts of a large commit that a journal has sent so far, and return them."""
         space = _parts_of(author)
         parts = dict(self.rows.scan(space, b"", None, is_reversed=False))
         self.rows.write(space.id, dict.fromkeys(parts))
@@ -331,12 +350,16 @@ class RecordsState(Layers):
         return None
 
     def _has_answered(self, change: Change) -> bool:
-        """Return whether the actor has an answer under one of the change's ids."""
+        """Return whether the actor already has a kept answer for any of the calls that this change answers."""
         results = [self.result(call, change.stored_actor) for call in (*change.answers, *change.repeated)]
         return any(results)
 
     def _problem_with(self, transaction: str, begun: int) -> str:
-        """Return why an attempt cannot commit, or an empty text. begun: its coordinator knew the results up to then."""
+        """Return why an attempt of a transaction cannot commit, or an empty string if it can.
+
+        Args:
+            begun: The index of the entry up to which the attempt's coordinator knew the results.
+        """
         result = self.result(transaction, after=begun)
         if result is None:
             return "" if begun >= self.head.horizon else "it began too long ago"
@@ -390,13 +413,13 @@ class RecordsState(Layers):
         self.recent.results[transaction, actor] = self._span, self.head.index, result
 
     def _claim(self, actor: str) -> None:
-        """Begin a new life of the actor."""
+        """Begin a new activation of the actor: the index of the current entry becomes its epoch."""
         _, version, state = self.record(actor) or (0, 0, None)
         self.recent.records[actor] = self.head.index, version, state
         self.recent.size += len(state or b"")
 
     def life(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's current life, or None if it no longer has this epoch."""
+        """Return the actor's record for the activation with this epoch, or None if the actor has another epoch."""
         record = self.record(actor)
         if record is None or record[0] != epoch:
             return None

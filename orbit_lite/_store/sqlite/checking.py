@@ -18,12 +18,12 @@ from orbit_lite.storage.rows import Damaged
 
 @dataclass(frozen=True)
 class Checkup:
-    """The result of a check.
+    """The result of checking a records file for damage.
 
     Attributes:
-        index: the last entry in the file; 0 if there is no file, or its head cannot be read.
-        owner: the id of its log; None in the same cases.
-        problem: how the file is damaged; empty if it is intact or absent.
+        index: The index of the last entry in the file; 0 if there is no file, or its head cannot be read.
+        owner: The id of the log to which the file belongs; None in the same cases.
+        problem: How the file is damaged; empty if it is intact or absent.
     """
 
     index: int = 0
@@ -32,7 +32,12 @@ class Checkup:
 
 
 def check_records(folder: Path) -> Checkup:
-    """Read all of the file in a folder. Raises StoreFailed; ConfigurationError for a newer format."""
+    """Read the whole records file in a folder, and report any damage.
+
+    Raises:
+        StoreFailed: The file cannot be read, for a reason other than damage.
+        ConfigurationError: The file has a newer format.
+    """
     path = folder / FILE
     checkup = Checkup()
     try:
@@ -57,7 +62,7 @@ def check_records(folder: Path) -> Checkup:
 
 
 def _check_wal(path: Path, saved: SavedHead) -> None:
-    """Raise Damaged if the file and its -wal file are of different moments, which SQLite does not notice."""
+    """Raise Damaged if the file and its -wal file date from different moments, which SQLite does not notice."""
     index = None
     # After a crash in a checkpoint, the file makes no sense without its -wal file.
     with suppress(Damaged, sqlite3.Error, UnicodeDecodeError), connect_read_only(path, with_wal=False) as connection:

@@ -1,13 +1,14 @@
 """Streams the records file as of one moment while writes go on, without a second copy on the disk.
 
-A copy is the file's own bytes, which every release can read. In WAL mode only a checkpoint changes them, and only the
-writer makes checkpoints. Before each, it saves the pages that the checkpoint will overwrite and a copy has yet to read.
+A copy consists of the file's own bytes, which every release can read. In WAL mode only a checkpoint changes those
+bytes, and only the writer makes checkpoints. Before each checkpoint, the writer saves the pages that the checkpoint
+will overwrite and that a copy has yet to read.
 
 A read transaction would fix the moment, too. But the -wal file would then grow with every write for as long as the
-receiver takes. Here a page costs room once at most, and none if it is new, free or sent already. A copy whose saved
-pages outgrow the disk's free space fails, so that the node's writes do not.
+receiver takes. Here a page costs disk space once at most, and none if it is new, free or already sent. A copy fails if
+its saved pages outgrow the disk's free space, so that the node's writes do not fail.
 
-Free pages, and the unused parts of the others, are sent as zeros, because they may hold deleted data.
+Free pages, and the unused parts of the other pages, are sent as zeros, because they may contain deleted data.
 """
 
 from __future__ import annotations
@@ -43,14 +44,19 @@ DRAFT: Final = "draft-"
 PIECE_BYTES: Final = 1 << 20
 #: Pages that one read may span. Beside a busy event loop, each further read waits for the GIL.
 _MAX_SPAN: Final = 64
-#: The place of a page that is still in the database. Those of saved pages count from 1.
+#: The place of a page that is still in the database. The places of saved pages count from 1.
 _IN_DATABASE: Final = 0
 #: The place of a page that has no content.
 _NOWHERE: Final = -1
 
 
 class _Frame(NamedTuple):
-    """A page in the -wal file. pages: those of the database if the frame ends a commit, else 0."""
+    """One page in SQLite's -wal file.
+
+    Attributes:
+        number: The page's number in the database.
+        pages: The database's size in pages if this frame ends a commit, else 0.
+    """
 
     number: int
     pages: int
@@ -58,7 +64,10 @@ class _Frame(NamedTuple):
 
 
 class Copies:
-    """The copies of one database that are being read. Only its writer calls the methods, between transactions."""
+    """Tracks the open copies of one database, and saves the pages that they need before each checkpoint.
+
+    Only the database's writer calls the methods, between transactions.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -71,16 +80,17 @@ class Copies:
 
     @property
     def are_open(self) -> bool:
-        """Whether a copy has pages left to read."""
+        """Whether any copy has pages left to read."""
         return any(copy.is_open for copy in self._copies)
 
     def begin(self, page_bytes: int, pages: int, waiting: range) -> Copy:
         """Return a copy of the database as it is now. Call this after a checkpoint. Raises OSError.
 
         Args:
-            page_bytes: the size of a page.
-            pages: how many the database has.
-            waiting: the frames of the -wal file, from 0, that a reader has kept from the checkpoint. They are its last.
+            page_bytes: The size of a page.
+            pages: How many pages the database has.
+            waiting: The positions, from 0, of the last frames of the -wal file, which a reader has kept the checkpoint
+                from moving.
         """
         if self._file is None:
             self._file = self._path.open("rb", buffering=0)
@@ -95,7 +105,7 @@ class Copies:
         return copy
 
     def prepare_checkpoint(self) -> None:
-        """Let the copies save the pages that the next checkpoint changes. Those that cannot do so fail."""
+        """Let each open copy save the pages that the next checkpoint will change. A copy fails if it cannot."""
         copies = [copy for copy in self._copies if copy.is_open]
         if not copies:
             return
@@ -145,7 +155,7 @@ class Copies:
         return open(f"{self._path}-wal", "rb", buffering=0)
 
     def _frames(self, wal: IO[bytes], first: int) -> Iterator[_Frame]:
-        """Yield the frames from this position on, up to those that an earlier use of the file has left."""
+        """Yield the -wal file's frames from position `first` on, up to the stale frames of its earlier use."""
         frame_bytes = FRAME_HEADER.size + self._page_bytes
         wal.seek(WAL_HEADER.size + first * frame_bytes)
         while data := memoryview(wal.read(PIECE_BYTES // self._page_bytes * frame_bytes)):
@@ -157,14 +167,16 @@ class Copies:
 
 
 class Copy:
-    """The database as of one moment. One thread at a time reads it, while the writer saves pages for it.
+    """A stream of the database's bytes as of one moment.
+
+    One thread at a time reads the copy, while the writer saves the pages that it is about to overwrite.
 
     Args:
-        folder: where the saved pages go, in a file without a name.
-        database: the open file, which all copies share.
-        lock: protects that file's position, and the copies.
-        page_bytes: the size of a page.
-        pages: how many the database has.
+        folder: Where the saved pages go, in a file without a name.
+        database: The open database file, which all copies share.
+        lock: Protects that file's position, and the copies.
+        page_bytes: The size of a page.
+        pages: How many pages the database has.
     """
 
     def __init__(self, folder: Path, database: IO[bytes], lock: threading.Lock, page_bytes: int, pages: int) -> None:
@@ -191,7 +203,7 @@ class Copy:
     # ------------------------------------------------------------ the writer
 
     def save(self, pages: Iterable[tuple[int, bytes | memoryview]]) -> None:
-        """Keep this content for these page numbers, or fail if the disk has no room for it."""
+        """Save (page number, content) pairs for the reader. If the disk has no room for them, the copy fails."""
         content = bytearray()
         numbers = []
         try:
@@ -210,7 +222,7 @@ class Copy:
             self.fail(f"{error.strerror or error}. Free some space, or try again at a quieter time")
 
     def save_from_database(self, numbers: Iterable[int]) -> None:
-        """Keep what the database has now on these pages, which are sorted, if the copy still needs them from there."""
+        """Save the current content of these pages, as far as the copy has yet to read them. `numbers` is sorted."""
         first = self._next
         needed = [number for number in numbers if first <= number <= self.pages and not self._places[number]]
         self.save(self._read_database(needed))
@@ -249,7 +261,7 @@ class Copy:
     # ------------------------------------------------------------ the reader
 
     def close(self) -> None:
-        """Give up the rest."""
+        """Abandon the pages that were not read yet, and free the saved pages."""
         self.fail("it was closed")
 
     def pieces(self) -> Iterator[bytes]:
@@ -306,13 +318,16 @@ class Copy:
 
 
 def _salt_of(wal: IO[bytes]) -> bytes:
-    """Return the salt of a -wal file that was just opened; nothing if it is empty."""
+    """Return the salt in the header of a -wal file that was just opened, or empty bytes if the file is empty."""
     header = wal.read(WAL_HEADER.size)
     return WAL_HEADER.unpack(header)[0] if len(header) == WAL_HEADER.size else b""
 
 
 def _spans(numbers: Iterable[int]) -> Iterator[list[int]]:
-    """Group sorted page numbers that one read can get. No group spans the start of a piece, such as the lock's page."""
+    """Group sorted page numbers, so that one read can get each group.
+
+    No group crosses the start of a piece, such as the page that SQLite locks.
+    """
     span: list[int] = []
     for number in numbers:
         if span and (number - 1) // _MAX_SPAN != (span[0] - 1) // _MAX_SPAN:

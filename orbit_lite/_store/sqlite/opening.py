@@ -35,17 +35,22 @@ __all__ = [
 _log = logging.getLogger("orbit_lite.records")
 
 FILE: Final = "actors.db"
-#: Marks records that a restore has written, until the log that they belong to exists. Any opening removes it.
+#: A file that flags the records from a restore as unfinished, until their log exists. Any opening removes it.
 UNFINISHED: Final = f"{DRAFT}restore"
 ASIDE: Final = "actors.db.damaged"
-#: Describes damage found while the file was in use.
+#: A file that describes damage which was found while the records file was in use.
 FINDING: Final = "damage.txt"
 
 
 def open_tables(folder: Path, owner: str) -> SqliteTables:
-    """Open the file in a folder, or create it. owner: its expected owner.
+    """Open the records file in a folder, or create it. A file that cannot be trusted is set aside and replaced.
 
-    Raises StoreFailed; ConfigurationError for a newer format.
+    Args:
+        owner: The id of the log to which the file must belong.
+
+    Raises:
+        StoreFailed: The file cannot be opened or created.
+        ConfigurationError: The file has a newer format.
     """
     path = folder / FILE
     try:
@@ -93,7 +98,7 @@ def _set_aside(folder: Path, problem: str) -> None:
 
 
 def discard_unfinished(folder: Path) -> None:
-    """Delete the records if they are what a restore has left before it made their log. Raises OSError."""
+    """Delete the records if a restore wrote them, but ended before it made their log. Raises OSError."""
     if (folder / UNFINISHED).exists():
         delete(folder / FILE)
         for draft in folder.glob(f"{DRAFT}*"):
@@ -101,11 +106,11 @@ def discard_unfinished(folder: Path) -> None:
 
 
 def distrust(folder: Path, problem: str) -> None:
-    """Note that the file is damaged, so that the next `open_tables` starts afresh. Raises OSError."""
+    """Record that the records file is damaged, so that the next `open_tables` starts afresh. Raises OSError."""
     with replacing(folder / FINDING) as file:
         file.write(problem.encode())
 
 
 def trust_again(folder: Path) -> None:
-    """Forget what `distrust` has noted, since the file was replaced. Raises OSError."""
+    """Delete the report of damage that `distrust` has written, once the file is replaced. Raises OSError."""
     (folder / FINDING).unlink(missing_ok=True)

@@ -14,7 +14,7 @@ HEADER_BYTES: Final = 100
 LOCK_POSITION: Final = 1 << 30
 #: The start of a -wal file; its field is the salt that each valid frame repeats.
 WAL_HEADER: Final = struct.Struct(">16x8s8x")
-#: Precedes each page in a -wal file: its number, the database's pages if the frame ends a commit or else 0, the salt.
+#: Precedes each page in a -wal file: the page's number; the database's size if the frame ends a commit, or 0; the salt.
 FRAME_HEADER: Final = struct.Struct(">II8s8x")
 
 _MAGIC: Final = b"SQLite format 3\0"
@@ -28,7 +28,7 @@ _TREE_PAGE: Final = struct.Struct(">BHHH")
 _FREE_BLOCK: Final = struct.Struct(">HH")
 #: The size of the header of a b-tree's page, by its type.
 _TREE_HEADER_BYTES: Final = {2: 12, 5: 12, 10: 8, 13: 8}
-#: Other pages begin with a page number. Below this one, its first byte is no type of a b-tree's page.
+#: Pages outside b-trees begin with a page number. Below this number, its first byte cannot look like a b-tree's type.
 _MAX_CLEARED_PAGES: Final = 2 << 24
 #: The largest page, whose size does not fit into two bytes.
 _MAX_PAGE_BYTES: Final = 1 << 16
@@ -36,13 +36,13 @@ _MAX_PAGE_BYTES: Final = 1 << 16
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """What a database says of itself.
+    """The fields that we need from the header of a SQLite file.
 
     Attributes:
-        page_bytes: the size of a page.
-        pages: how many it has. Their numbers begin at 1.
-        first_trunk: the page at which the list of free pages begins; 0 if there are none.
-        has_pointer_maps: it was made with `auto_vacuum`.
+        page_bytes: The size of a page.
+        pages: How many pages the file has. Their numbers begin at 1.
+        first_trunk: The page at which the list of free pages begins; 0 if there are none.
+        has_pointer_maps: Whether the file was made with `auto_vacuum`.
     """
 
     page_bytes: int
@@ -65,9 +65,13 @@ class Header:
 
 
 def parse_trunk(page: bytes | bytearray) -> tuple[int, tuple[int, ...], int]:
-    """Return the next trunk of the free list or 0, the free pages that this one lists, and the bytes that it uses.
+    """Parse a trunk page of SQLite's list of free pages.
 
-    Raises Damaged.
+    Returns:
+        The number of the next trunk or 0, the free pages that this trunk lists, and the bytes of it that are in use.
+
+    Raises:
+        Damaged: The list does not fit into the page.
     """
     following, count = _TRUNK.unpack_from(page)
     used = _TRUNK.size + 4 * count
@@ -77,16 +81,19 @@ def parse_trunk(page: bytes | bytearray) -> tuple[int, tuple[int, ...], int]:
 
 
 def leave_wal_mode(start: bytearray) -> None:
-    """Change the start of a database, so that SQLite opens it without files beside it."""
+    """Switch WAL mode off in a database's header, so that SQLite opens it without a -wal or -shm file."""
     start[18:20] = b"\1\1"
 
 
 def clear_unused(pages: bytearray, header: Header) -> None:
-    """Zero the unused parts of the b-trees' pages, where SQLite leaves copies of the rows that it has moved.
+    """Zero the unused parts of b-tree pages, where SQLite leaves copies of the rows that it has moved.
+
+    Nothing changes if b-tree pages cannot be recognized by their first byte, as in a huge file or one with pointer
+    maps.
 
     Args:
-        pages: whole pages of a database. Its first page, which holds only the schema, stays as it is.
-        header: that of the database. If only a walk of its trees could tell which pages are theirs, nothing changes.
+        pages: Whole pages of a database. Its first page, which has only the schema, stays as it is.
+        header: The database's header.
     """
     if header.has_pointer_maps or header.pages >= _MAX_CLEARED_PAGES:
         return

@@ -1,4 +1,4 @@
-"""Takes in a records file from another member or a backup: as a draft, which gets the file's name once it is whole."""
+"""Receives a records file from another member or a backup. It is written as a draft, and renamed once it is whole."""
 
 from __future__ import annotations
 
@@ -22,15 +22,18 @@ __all__ = ["COMPANIONS", "delete", "draft_in", "must_delete", "put_in_place", "w
 COMPANIONS: Final = ("", "-wal", "-shm")
 #: The share of a copy's size that must stay free beside it, for the log.
 _MARGIN: Final = 0.05
-#: Bytes of a draft between two syncs. One sync of all would hold up those of the log.
+#: Bytes of a draft between two syncs. One sync of the whole draft would delay the syncs of the log.
 _SYNC_BYTES: Final = 32 << 20
 
 
 @contextmanager
 def draft_in(folder: Path | None) -> Iterator[Path]:
-    """Yield an empty file, and delete it at the end. folder: None for the system's. Raises OSError.
+    """Yield the path of an empty temporary file, and delete the file at the end. Raises OSError.
 
     The file is closed, because Windows lets nobody open a temporary file a second time.
+
+    Args:
+        folder: Where to make the file; None for the system's temporary folder.
     """
     descriptor, name = tempfile.mkstemp(prefix=DRAFT, dir=folder)
     os.close(descriptor)
@@ -41,9 +44,12 @@ def draft_in(folder: Path | None) -> Iterator[Path]:
 
 
 def must_delete(path: Path, size: int) -> bool:
-    """Return whether a database must go before one of this size arrives. It stays if twice that size is free.
+    """Return whether the database at `path` must be deleted to make room for a new one of `size` bytes.
 
-    Raises OSError if the disk is too small either way.
+    It stays if twice that size is free.
+
+    Raises:
+        OSError: The disk is too small even without the old database.
     """
     free = free_bytes(path.parent)
     if free >= 2 * size:
@@ -73,7 +79,7 @@ def write_draft(draft: Path, pieces: Iterable[bytes]) -> None:
 
 
 def put_in_place(draft: Path, path: Path) -> None:
-    """Give a closed, durable database the name of another, which its writer has closed. Raises OSError."""
+    """Rename the synced database `draft` to `path`. The writers of both must have closed them. Raises OSError."""
     if Path(f"{path}-wal").exists():  # an export still reads the old one, whose frames must not reach the new one
         delete(path)
         sync_directory(path.parent)
@@ -82,7 +88,10 @@ def put_in_place(draft: Path, path: Path) -> None:
 
 
 def delete(path: Path) -> None:
-    """Delete a database if it exists: first the file that would be incomplete without the others. Raises OSError."""
+    """Delete a database with its -wal and -shm files, if they exist. Raises OSError.
+
+    The main file goes first, because it would be incomplete without the others.
+    """
     for file in _files_of(path):
         file.unlink(missing_ok=True)
 

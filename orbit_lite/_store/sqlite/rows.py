@@ -1,9 +1,8 @@
 """The tables for rows and index entries, which format 2 of the SQLite file adds.
 
-The first write that needs them creates them in its own transaction. Until then older releases can open the file.
-
-Each write deletes garbage of twice its own size, so the file does not grow while there is any. A copy begins once
-there is none.
+The first write that needs these tables creates them in its own transaction. Until then older releases can open the
+file. Each write deletes dropped rows (garbage) of twice its own size, so the file does not grow while there is garbage.
+A copy of the file begins only once there is no garbage.
 """
 
 # ruff: noqa: S608  # statements are put together from constants
@@ -43,25 +42,28 @@ _LEAST_SWEPT: Final = 1 << 20
 
 
 def has_rows(connection: sqlite3.Connection) -> bool:
-    """Return whether a file has these tables."""
+    """Return whether a records file has the tables for rows and index entries, which format 2 adds."""
     return bool(first(connection, "PRAGMA user_version")[0] >= 2)
 
 
 def add_tables(connection: sqlite3.Connection) -> None:
-    """Raise a file to format 2, within the caller's transaction."""
+    """Upgrade a records file to format 2 by adding the tables for rows, within the caller's transaction."""
     for statement in (*SCHEMA, "PRAGMA user_version=2", f"{COPY} entries {_SIGNATURES} ORDER BY actor"):
         connection.execute(statement).fetchall()
 
 
 class RowTables:
-    """The part of `Tables` about rows and indexes. The subclass opens the connections."""
+    """Reads and writes rows and index entries in SQLite. The subclass `SqliteTables` opens the connections."""
 
     _reader: sqlite3.Connection
     _writer: sqlite3.Connection
     _is_format_2 = False
 
     def _has_rows(self) -> bool:
-        """Ask the reader: it does not see the new tables while one of its statements is open."""
+        """Return whether the reading connection sees the tables for rows.
+
+        It does not see new tables while one of its statements is open.
+        """
         self._is_format_2 = self._is_format_2 or has_rows(self._reader)
         return self._is_format_2
 
@@ -74,7 +76,7 @@ class RowTables:
         return unpack_spaces(self._packed("spaces", actor))
 
     def all_spaces(self) -> Iterator[tuple[str, Mapping[str, StoredSpace]]]:
-        """Yield each actor that has spaces, with those."""
+        """Yield (actor, its row spaces by name) for each actor that has spaces."""
         for (actor,) in self._reader.execute("SELECT actor FROM spaces").fetchall() if self._has_rows() else ():
             yield actor, self.spaces(actor)
 
@@ -196,11 +198,11 @@ class RowTables:
         put(self._writer, "INSERT OR IGNORE INTO entries VALUES", sorted(added))
 
     def has_garbage(self) -> bool:
-        """Return whether rows wait to be deleted. Call it in place of a `write`."""
+        """Return whether dropped rows wait to be deleted. It uses the writer's connection, so no `write` may run."""
         return has_rows(self._writer) and first(self._writer, "SELECT 1 FROM garbage LIMIT 1") is not None
 
     def _sweep(self, budget: int) -> None:
-        """Delete about so many bytes of garbage."""
+        """Delete about `budget` bytes of dropped rows."""
         execute = self._writer.execute
         while budget > 0 and (garbage := first(self._writer, "SELECT space, below FROM garbage LIMIT 1")):
             query = "SELECT id, length(value) FROM rows WHERE space = ? AND key < ? ORDER BY key LIMIT 500"
@@ -216,7 +218,14 @@ class RowTables:
 
 
 def checked(name: bytes, value: object, checksum: int) -> bytes:
-    """Return a stored value. name: what it is stored under. Raises Damaged."""
+    """Verify a stored value against its checksum, and return the value.
+
+    Args:
+        name: The key under which the value is stored. The checksum covers it, too.
+
+    Raises:
+        Damaged: The checksum does not match.
+    """
     if not isinstance(value, bytes) or checksum != crc32(value, crc32(name)):
         raise Damaged("a row of an actor is not what was written")
     return value

@@ -24,7 +24,7 @@ _WITH_ROWS = (
 
 @contextmanager
 def reading(open_tables: Callable[[], SqliteTables]) -> Iterator[Snapshot]:
-    """Open tables, and yield them as they are now. Raises StoreCorrupt, StoreFailed."""
+    """Open the tables, and yield a read-only view of them as they are now. Raises StoreCorrupt, StoreFailed."""
     try:
         with closing(open_tables()) as tables:
             tables._reader.execute("BEGIN")

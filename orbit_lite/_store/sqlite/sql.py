@@ -1,6 +1,6 @@
-"""Runs SQLite's statements for many rows at once, because each one releases the GIL and must reacquire it.
+"""Helpers that handle many rows in one SQLite statement, because each statement releases and reacquires the GIL.
 
-Every statement is read to its end: an open one keeps the -wal file from being reused.
+Every statement is read to its end: an open statement keeps the -wal file from being reused.
 """
 
 from __future__ import annotations
@@ -36,7 +36,12 @@ def transaction(connection: sqlite3.Connection, mode: str = "IMMEDIATE") -> Iter
 
 
 def for_keys(connection: sqlite3.Connection, start: str, keys: Iterable[object], *values: object) -> list[Any]:
-    """Run a statement that ends with IN for these keys, and return its rows. values: for its other parameters."""
+    """Run a statement for many keys, in batches, and return all its rows.
+
+    Args:
+        start: The statement's text up to its final IN.
+        values: The values of the parameters in that text.
+    """
     waiting, rows = iter(keys), []
     while part := list(islice(waiting, ROWS)):
         rows += connection.execute(f"{start} ({','.join('?' * len(part))})", [*values, *part]).fetchall()
@@ -44,7 +49,12 @@ def for_keys(connection: sqlite3.Connection, start: str, keys: Iterable[object],
 
 
 def put(connection: sqlite3.Connection, start: str, rows: Iterable[tuple[object, ...]], end: str = "") -> None:
-    """Run a statement for these rows. start: its text up to VALUES. end: its text after the rows."""
+    """Run a statement with a VALUES list for many rows, in batches.
+
+    Args:
+        start: The statement's text up to VALUES.
+        end: Its text after the rows.
+    """
     waiting = iter(rows)
     while part := list(islice(waiting, ROWS)):
         places = ",".join([f"({','.join('?' * len(part[0]))})"] * len(part))
@@ -52,7 +62,7 @@ def put(connection: sqlite3.Connection, start: str, rows: Iterable[tuple[object,
 
 
 def batches(rows: Iterable[Any]) -> Iterator[list[Any]]:
-    """Yield lists of about a megabyte. Only the last value of a row may be large."""
+    """Group rows into lists of about a megabyte. Only the last value of a row may be large."""
     batch, size = [], 0
     for row in rows:
         batch.append(row)

@@ -4,10 +4,11 @@ One thread writes: many changes at a time. Another thread reads concurrently, on
 mode with `synchronous=NORMAL`: after a crash it holds the state of an earlier write, completely, and the log has the
 entries since.
 
-**What is noticed.** The head names the file's owner and its last entry, and has a checksum. So does each record, row
-and scheduled call, which is checked when it is read. SQLite detects damaged pages when it uses them. The whole file is
-only checked when it comes from another member or goes into a backup, and when a lone node starts (checking.py), because
-that takes seconds for a million records. A file that was found damaged is never used again: see opening.py.
+**How damage is detected.** The *head*, a row of metadata, names the file's owner and its last entry. The head and each
+record, row and scheduled call have a checksum, which is checked on reading. SQLite detects damaged pages when it uses
+them. A check of the whole file takes seconds for a million records. So it happens only when the file comes from another
+member or goes into a backup, and when a lone node starts (checking.py). A file that was found damaged is never used
+again: see opening.py.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ _STATEMENTS, _WRITER_STATEMENTS = 128, 4
 _FORGET: Final = (
     "DELETE FROM results WHERE (span, call, actor) IN (SELECT span, call, actor FROM results WHERE span < ? LIMIT ?)"
 )
-#: Holds for the answers of an actor without a state.
+#: The SQL condition for the answers of an actor without a state.
 _IS_DELETED: Final = "actor != '' AND actor NOT IN (SELECT actor FROM records WHERE version > 0)"
 _ERASED_RESULT: Final = Failure("the call has taken effect, but its result was erased with deleted data").to_answer()
 _ERASED_FAILURE: Final = Failure("the call has failed, and its error was erased with deleted data").to_answer()
@@ -87,10 +88,11 @@ _OLDEST_SQLITE: Final = (3, 24)
 
 
 class SavedHead(NamedTuple):
-    """The head's row.
+    """The row of metadata in a records file.
 
     Attributes:
-        checkpointed: when the row was written, the file had the entries up to this one even without its -wal file.
+        owner: The id of the log to which the file belongs.
+        checkpointed: When the row was written, the main file had the entries up to this index without its -wal file.
     """
 
     head: Head
@@ -106,15 +108,19 @@ class SavedHead(NamedTuple):
         return cls(_load_head(document), document["owner"], document.get("checkpointed", 0))
 
     def may_follow(self, index: int) -> bool:
-        """Return whether a -wal file with this head belongs to a file whose own head has that index."""
+        """Return whether a -wal file with this metadata can belong to a main file whose last entry is `index`."""
         return self.checkpointed <= index <= self.head.index
 
 
 class SqliteTables(RowTables):
-    """The rows as of the last `write`. path: the database file; None: in memory."""
+    """The records of all durable actors in SQLite, as of the last `write`.
+
+    Args:
+        path: The database file, or None for a database in memory.
+    """
 
     def __init__(self, path: Path | None) -> None:
-        """Raises sqlite3.Error, OSError; ConfigurationError if Python's SQLite is too old."""
+        """Open the connections. Raises sqlite3.Error, OSError; ConfigurationError if Python's SQLite is too old."""
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
             raise ConfigurationError(
                 f"this Python has SQLite {sqlite3.sqlite_version}, and a node needs "
@@ -142,7 +148,7 @@ class SqliteTables(RowTables):
 
     @classmethod
     def create(cls, path: Path | None, owner: str) -> SqliteTables:
-        """Make an empty file."""
+        """Create a records file with empty tables, which belongs to the log `owner`."""
         tables = cls(path)
         with transaction(tables._writer):
             _create_tables(tables._writer)
@@ -158,7 +164,7 @@ class SqliteTables(RowTables):
     # ------------------------------------------------------------ reading
 
     def head(self) -> tuple[Head, str]:
-        """Return the head and the file's owner. Raises Damaged; ConfigurationError for a newer format."""
+        """Return the file's metadata and the id of its log. Raises Damaged; ConfigurationError for a newer format."""
         saved = read_head(self._reader)
         return saved.head, saved.owner
 
@@ -210,7 +216,10 @@ class SqliteTables(RowTables):
         return [actor for (actor,) in self._reader.execute(query, (start, end, limit)).fetchall()]
 
     def export(self, oldest_span: int) -> Iterator[Recent]:
-        """Yield all rows in batches, omitting results before this span. Nothing may change meanwhile."""
+        """Yield the content of all tables in batches, without results before `oldest_span`.
+
+        Nothing may change meanwhile.
+        """
         query = "SELECT span, call, actor, entry, result FROM results WHERE span >= ? ORDER BY span DESC"
         execute = self._reader.execute
         for rows in batches(execute(query, (oldest_span,))):  # the last result of an id comes first, and wins
@@ -227,10 +236,11 @@ class SqliteTables(RowTables):
     # ------------------------------------------------------------ writing
 
     def write(self, recent: Recent, head: str, *, forget_before: int) -> None:
-        """Write changes and the head that goes with them, all or none.
+        """Write a batch of changes and the matching metadata in one transaction. Raises sqlite3.Error.
 
-        head: from `dump_head`. forget_before: drop results of earlier spans, some of them each time. Raises
-        sqlite3.Error.
+        Args:
+            head: The metadata, from `dump_head`.
+            forget_before: Results of earlier spans of time have expired. Each write deletes some of them.
         """
         execute = self._writer.execute
         if self._checkpoint() == range(0):
@@ -278,10 +288,18 @@ class SqliteTables(RowTables):
         )
 
     def erase(self, *, forget_before: int, with_answers: bool) -> str:
-        """Remove all that was deleted from the file, and shrink it. Return what prevented it, or "".
+        """Remove all traces of deleted data from the file, and shrink it. No `write` may run meanwhile.
 
-        with_answers: also replace the kept answers of actors without a state; a retry of such a call still does not run
-        again. Call it in place of a `write`. Raises sqlite3.Error, OSError.
+        Args:
+            forget_before: Results of earlier spans of time are deleted.
+            with_answers: Whether to also replace the kept answers of actors without a state. A retry of such a call
+                still does not run again.
+
+        Returns:
+            What prevented the erasure, or an empty string.
+
+        Raises:
+            sqlite3.Error, OSError: The file cannot be rewritten.
         """
         writer, self._is_interrupted = self._writer, False
         try:
@@ -326,7 +344,9 @@ class SqliteTables(RowTables):
     def _checkpoint(self) -> range | None:
         """Move the -wal file's frames to the database.
 
-        Return the positions of those that a reader holds back; None if another program makes a checkpoint.
+        Returns:
+            The positions of the frames that stay because of a reader, or None if another program is making a
+            checkpoint.
         """
         if self._copies is not None:
             self._copies.prepare_checkpoint()
@@ -336,7 +356,10 @@ class SqliteTables(RowTables):
     # ------------------------------------------------------------ copies
 
     def begin_copy(self) -> tuple[int, Copy]:
-        """Return the file's last entry and a copy. Call it in place of a `write`. Raises sqlite3.Error, OSError."""
+        """Begin a copy of the file, and return the index of its last entry with the copy.
+
+        No `write` may run during this call. Raises sqlite3.Error, OSError.
+        """
         waiting = self._checkpoint()
         if self._copies is None or waiting is None:
             raise sqlite3.OperationalError("the records are in memory, or another program writes to their file")
@@ -345,18 +368,21 @@ class SqliteTables(RowTables):
         return read_head(self._writer).head.index, self._copies.begin(page_bytes, pages, waiting)
 
     def copy_into(self, other: SqliteTables) -> None:
-        """Replace everything in other tables with these. Nothing may use either meanwhile. Raises sqlite3.Error."""
+        """Overwrite the database `other` with this one. Nothing may use either meanwhile. Raises sqlite3.Error."""
         self._writer.backup(other._writer)
         other._is_format_2 = False
 
     def check(self) -> None:
-        """Read every page. Raises Damaged, sqlite3.Error."""
+        """Check every page of the file for damage. Raises Damaged, sqlite3.Error."""
         finding = first(self._reader, "PRAGMA quick_check(1)")[0]
         if finding != "ok":
             raise Damaged(f"its pages do not fit together: {finding}")
 
     def adopt(self, owner: str) -> Head:
-        """Check a file from another node, make it this owner's, and return its head. Raises Damaged, sqlite3.Error."""
+        """Check a file from another node, assign it to the log `owner`, and return its metadata.
+
+        Raises Damaged, sqlite3.Error.
+        """
         head, _ = self.head()
         self.check()
         self._write_head(dump_head(head, owner))
@@ -390,7 +416,12 @@ def _connect(path: Path | None, statements: int = _STATEMENTS) -> sqlite3.Connec
 
 
 def read_head(connection: sqlite3.Connection) -> SavedHead:
-    """Return the head's row. Raises as `SqliteTables.head` does."""
+    """Check a records file's format and schema, and return its row of metadata.
+
+    Raises:
+        Damaged: The schema or the row is not what was written.
+        ConfigurationError: The file has a newer format.
+    """
     [(application,)] = connection.execute("PRAGMA application_id").fetchall()
     [(version,)] = connection.execute("PRAGMA user_version").fetchall()
     if application != APPLICATION:
@@ -409,7 +440,7 @@ def _checksum_of(epoch: int, version: int, state: bytes | None) -> int:
 
 
 def checked_record(actor: str, epoch: int, version: int, state: bytes | None, checksum: int) -> Record:
-    """Return a stored record. Raises Damaged."""
+    """Verify a stored record against its checksum, and return it. Raises Damaged if they differ."""
     try:
         is_intact = checksum == _checksum_of(epoch, version, state)
     except TypeError:  # a damaged row may hold any type
@@ -425,7 +456,7 @@ def _dump_call(actor: str, call: lite.RecordedCall) -> bytes:
 
 
 def checked_call(actor: object, data: object) -> StoredCall:
-    """Return a stored scheduled call. Raises Damaged."""
+    """Decode a stored scheduled call, and verify its checksum if it has one. Raises Damaged."""
     if isinstance(actor, str) and isinstance(data, bytes):
         has_checksum = data.startswith(_CALL_CHECKSUM)
         body = data[5:] if has_checksum else data
@@ -438,13 +469,13 @@ def checked_call(actor: object, data: object) -> StoredCall:
 
 
 def index_of(path: Path) -> int:
-    """Return the index of the last entry in a copy. Raises Damaged, sqlite3.Error."""
+    """Return the index of the last log entry in the records file at `path`. Raises Damaged, sqlite3.Error."""
     with closing(_connect(path)) as connection:
         return read_head(connection).head.index
 
 
 def dump_head(head: Head, owner: str) -> str:
-    """Return the text of the head's row."""
+    """Encode the store's metadata and the id of its log as the JSON text of the table `head`."""
     authors = {name: [*author[:2], base64.b64encode(author[2]).decode()] for name, author in head.authors.items()}
     document = {"owner": owner, **{name: getattr(head, name) for name in _HEAD}}
     document.update(spans=list(head.spans.items()), authors=authors)

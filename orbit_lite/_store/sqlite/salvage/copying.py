@@ -43,7 +43,7 @@ _LAST_ACTOR: Final = "\U0010ffff"
 
 
 def head_in(file: PageFile) -> SavedHead | None:
-    """Return the head of a records file, unless it is damaged."""
+    """Return the metadata row (the head) of a records file, or None if it is damaged."""
     for _, body, checksum in filter(None, file.all_rows("head", _HEAD)):
         with suppress(Damaged):
             return SavedHead.load(body, checksum)
@@ -51,7 +51,11 @@ def head_in(file: PageFile) -> SavedHead | None:
 
 
 class Copy:
-    """One copy. saved: the head of the file, if that is known. `run` returns the head of the new tables."""
+    """Copies the intact content of a damaged records file into new tables, and notes in `losses` what is missing.
+
+    Args:
+        saved: The file's metadata, or None if that cannot be read.
+    """
 
     def __init__(self, file: PageFile, saved: Head | None, tables: SqliteTables, losses: Losses) -> None:
         self._file = file
@@ -63,7 +67,7 @@ class Copy:
         self._last_number = 0
 
     def run(self) -> Head:
-        """Raises sqlite3.Error if the new tables cannot be written."""
+        """Copy everything, and return the metadata for the new tables. Raises sqlite3.Error if writing them fails."""
         self._copy_records()
         self._copy_calls()
         self._copy_outcomes()
@@ -114,7 +118,11 @@ class Copy:
         self._compare_records(names)
 
     def _compare_records(self, names: Mapping[int, str]) -> None:
-        """Compare the records with their index and their number. names: the actors by rowid."""
+        """Find lost or renamed records, by comparing the copied records with the table's index and the saved count.
+
+        Args:
+            names: The actor of each copied record, by rowid.
+        """
         unlisted = set(self._versions)
         missing: dict[str, int] = {}
         has_whole_index = True
@@ -225,7 +233,7 @@ class Copy:
                 self._note(actor, "it may lack collections or runs")
 
     def _copy_rows(self) -> Counter[bytes]:
-        """Return the number of intact rows in each space."""
+        """Copy the intact rows, and return their number for each space."""
         counts = Counter[bytes]()
         for row in self._file.all_rows("rows", _ROW):
             try:
@@ -243,7 +251,7 @@ class Copy:
         return counts
 
     def _spaces_with_lost_keys(self, spaces: Mapping[bytes, StoredSpace]) -> set[bytes]:
-        """Return those of the spaces without a size of which the index lists a row that was not copied."""
+        """Return the ids of the spaces without a row count for which the index lists a row that was not copied."""
         uncounted = {space_id for space_id, space in spaces.items() if space.size is None}
         lacking = set[bytes]()
         for row in self._file.rows("sqlite_autoindex_rows_1") if uncounted else ():
@@ -257,7 +265,7 @@ class Copy:
         return lacking
 
     def _copy_spaces(self) -> dict[str, dict[str, StoredSpace]]:
-        """Return the spaces of each actor whose list is intact."""
+        """Copy each intact list of an actor's row spaces, and return those lists by actor."""
         owners = {}
         for actor, packed, checksum in filter(None, self._file.all_rows("spaces", _PACKED)):
             if checksum == _checksum_of(actor, packed):
@@ -268,7 +276,7 @@ class Copy:
         return owners
 
     def _gaps_in_spaces(self) -> Iterator[tuple[str, str]]:
-        """Yield pairs of actors between which a list of spaces may be missing."""
+        """Yield the ranges (after, before) of actors whose lists of row spaces may be missing."""
         previous = ""
         has_gap = False
         for row in self._file.rows("spaces"):

@@ -1,4 +1,4 @@
-"""Salvages a node's folder into a temporary one."""
+"""Salvages the records of a damaged data folder into a temporary folder."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from orbit_lite.storage._salvage import SalvagedLog, salvage_log
 
 @dataclass(frozen=True)
 class Salvaged:
-    """The result of a salvage.
+    """The result of salvaging a data folder.
 
     Attributes:
-        path: a records file with all that could be read.
-        losses: what is missing, where the folder cannot name the actors.
-        damaged: by its text, why an actor is missing from that file, or may be wrong or incomplete in it.
-        undecided: how many entries were left out, because a member does not know them to be committed.
-        is_in_database: the cluster has moved its records to PostgreSQL.
+        path: A records file with all that could be read.
+        losses: Descriptions of the losses for which the folder cannot name the actors.
+        damaged: For each actor that is missing from that file, or may be wrong or incomplete in it, the reason.
+        undecided: How many entries were left out, because the member does not know them to be committed.
+        is_in_database: Whether the cluster has moved its records to PostgreSQL.
     """
 
     path: Path
@@ -42,9 +42,12 @@ class Salvaged:
 
 
 def salvage(log_folder: Path, records_folder: Path, scratch: Path) -> Salvaged:
-    """Put all that can be read into a file in the folder `scratch`. No node may use the other two meanwhile.
+    """Copy all readable records into a new file in `scratch`. No node may use the other two folders meanwhile.
 
-    Raises OSError; IoError if `scratch` is full; ConfigurationError if there is nothing, or it has a newer format.
+    Raises:
+        OSError: A folder cannot be read.
+        IoError: `scratch` is full.
+        ConfigurationError: There is nothing to salvage, or it has a newer format.
     """
     log = salvage_log(log_folder)
     if log.store_id is None and not log.entries and not any(records_folder.glob(f"{FILE}*")):
@@ -68,7 +71,11 @@ def _index(saved: SavedHead | None) -> int:
 
 @contextmanager
 def _best_file(folder: Path, log: SalvagedLog) -> Iterator[tuple[PageFile | None, SavedHead | None]]:
-    """Yield the records file and its head. A file that a node has set aside counts if no later one has got as far."""
+    """Open the records file to salvage, and yield it with its metadata.
+
+    If the log cannot bring the current file up to date, a file that a node has set aside as damaged is preferred,
+    provided that the current file has not got as far.
+    """
     with ExitStack() as opened:
         files = [_open(folder / name, opened) for name in (FILE, ASIDE) if any(folder.glob(f"{name}*"))]
         if not files:
@@ -88,7 +95,7 @@ def _is_new(saved: SavedHead | None) -> bool:
 
 
 def _open(path: Path, opened: ExitStack) -> tuple[PageFile, SavedHead | None]:
-    """Open a records file; without its -wal file, if that is of another moment."""
+    """Open a records file and read its metadata. Ignore its -wal file if that dates from another moment."""
     file = opened.enter_context(closing(PageFile(path)))
     if file.application == APPLICATION:
         check_format(str(path), max(file.version, 1), VERSION)
@@ -123,7 +130,7 @@ def _rebuild(file: PageFile | None, saved: SavedHead | None, log: SalvagedLog, p
 
 
 def _apply_log(replay: Replay, log: SalvagedLog, losses: Losses) -> int:
-    """Apply the committed entries that the records lack. Return how many others there are."""
+    """Apply the committed entries that the records lack. Return how many entries were left out as undecided."""
     applied = replay.head.index
     gaps = list(_gaps(log, applied))
     for gap in gaps:
@@ -148,7 +155,7 @@ def _apply_log(replay: Replay, log: SalvagedLog, losses: Losses) -> int:
 
 
 def _gaps(log: SalvagedLog, applied: int) -> Iterator[range]:
-    """Yield the entries after this one that may have changed records, and that the log lacks."""
+    """Yield the ranges of entries after `applied` that may have changed records, and that the log lacks."""
     needed = log.needed.get(ACTORS, 0)
     for first, last in ((applied + 1, needed), (max(applied, log.snapshot_index) + 1, log.last)):
         expected = first
@@ -159,6 +166,6 @@ def _gaps(log: SalvagedLog, applied: int) -> Iterator[range]:
 
 
 def _owners(tables: SqliteTables, space_ids: set[bytes]) -> Iterator[tuple[str, str]]:
-    """Yield the actor and the name of each of these spaces that still exists."""
+    """Yield (actor, name of the space) for each of these row spaces that still exists."""
     for actor, spaces in tables.all_spaces() if space_ids else ():
         yield from ((actor, name) for name, space in spaces.items() if space.id in space_ids)

@@ -7,17 +7,17 @@ from dataclasses import dataclass, field
 
 @dataclass
 class Losses:
-    """Each text says why something is missing.
+    """What a salvage could not read, and why.
 
     Attributes:
-        general: those for which the folder cannot name the actors.
-        actors: by its text, each actor that may be wrong or incomplete.
-        states: the actors whose saved state is damaged. A later state in the log heals that.
-        spaces: the ids of the spaces that lack rows. That matters only if an actor still has the space in the end.
-        lacks_records: actors may be missing or outdated without being named.
-        lacks_outcomes: the results of transactions are incomplete, by which the rules refuse some commits.
-        lacks_index_keys: the same for unique keys.
-        lacks_rows: some rows are missing, which may be parts of a large commit.
+        general: Descriptions of the losses for which the folder cannot name the actors.
+        actors: For each actor that may be wrong or incomplete, the reason.
+        states: The actors whose saved state is damaged. A later state in the log heals that.
+        spaces: The ids of the spaces that lack rows. That matters only if an actor still has the space in the end.
+        lacks_records: Actors may be missing or outdated without being named.
+        lacks_outcomes: Some results of transactions are missing. The rules need them to refuse some commits.
+        lacks_index_keys: Some index keys are missing. The rules need them to refuse a duplicate unique key.
+        lacks_rows: Some rows are missing, which may be parts of a large commit.
     """
 
     general: list[str] = field(default_factory=list)

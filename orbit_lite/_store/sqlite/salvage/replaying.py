@@ -21,7 +21,7 @@ _BATCH_BYTES: Final = 4 << 20
 
 
 class Replay(RecordsState):
-    """The records while the log is applied to them. Its methods raise sqlite3.Error."""
+    """Applies log entries to salvaged records, and notes which actors are in doubt. Its methods raise sqlite3.Error."""
 
     def __init__(self, tables: SqliteTables, head: Head, losses: Losses) -> None:
         super().__init__(tables, head)
@@ -48,7 +48,7 @@ class Replay(RecordsState):
             self.write()
 
     def write(self) -> None:
-        """Let the tables have all changes."""
+        """Write the changes that are still in memory to the tables."""
         self._target.write(self.take_recent(), dump_head(self.head, ""), forget_before=self.oldest_span)
 
     def _commit(self, commit: StoredCommit) -> lite.RefusedCommit | None:
