@@ -18,6 +18,7 @@ from orbit_lite._admin.status.readiness import NEEDS_RESTART
 from orbit_lite._system.shell import shell_word
 from orbit_lite._text import duration
 from orbit_lite.errors import quote
+from orbit_lite.raft.core.status import describe_stall
 from orbit_lite.services import RaftReport
 
 __all__ = ["Finding", "Patient", "Verdict", "examine"]
@@ -108,6 +109,8 @@ class _Cluster:
         self.examined = [(patient, patient.examination) for patient in patients if patient.examination is not None]
         self.raft = max(reports, key=lambda report: (report.role == "leader", report.term, report.commit), default=None)
         self.voters = [] if self.raft is None else [str(member.node_id) for member in self.raft.members if member.voter]
+        #: The members that answer the leader's heartbeats but take no entries, by name.
+        self.stalled = {} if self.raft is None else {str(one.node_id): one for one in self.raft.members if one.stall}
 
     @property
     def has_quorum(self) -> bool:
@@ -115,9 +118,9 @@ class _Cluster:
         return sum(map(self.takes_part, self.voters)) > len(self.voters) // 2
 
     def takes_part(self, name: str) -> bool:
-        """Return whether the member answers, and has not left consensus because of a failure."""
+        """Return whether the member answers, takes entries, and has not left consensus because of a failure."""
         has_left = any(one.name == name and one.raft is not None and one.raft.failure for one in self.patients)
-        return not has_left and self.answers(name)
+        return not has_left and name not in self.stalled and self.answers(name)
 
     def is_called(self, name: str) -> bool:
         """Return whether other members reach this one at its address."""
@@ -179,18 +182,20 @@ def _quorum(cluster: _Cluster) -> _Found:
     there = len(voters) - len(away)
     count = f"{there} of {len(voters)} voters take part, and {needed} are needed"
     shortage = list(_too_few_voters(cluster, cluster.raft))
+    down = [name for name in away if name not in cluster.stalled]
+    repair = f"get entries to {' and '.join(away)} again"
     if not cluster.has_quorum:
-        yield (
-            Verdict.BAD,
-            f"{count}: nothing can be saved",
-            f"start {' or '.join(away)} again, with the same command and data directory; if its data is lost for good, "
-            "see docs/cluster/recover.md",
+        restart = (
+            f"start {' or '.join(down)} again, with the same command and data directory; if its data is lost for good, "
+            "see docs/cluster/recover.md"
         )
+        yield Verdict.BAD, f"{count}: nothing can be saved", restart if down else repair
     elif cluster.raft.leader is None:
         yield Verdict.BAD, f"{count}, but nobody leads", "`orbit-lite timeline` shows the last elections"
     elif away:
         spare = there - needed
-        yield Verdict.ADVICE, f"{count}: {spare or 'no'} more may fail", f"start {' and '.join(away)} again"
+        restart = f"start {' and '.join(down)} again"
+        yield Verdict.ADVICE, f"{count}: {spare or 'no'} more may fail", restart if down else repair
     elif len(cluster.raft.members) == 1:
         yield Verdict.FINE, f"only {voters[0]} votes: nobody takes over when it fails", ""
     elif not shortage:
@@ -236,6 +241,9 @@ def _is_removed(patient: Patient) -> bool:
 
 
 def _members(cluster: _Cluster) -> _Found:
+    for member in cluster.stalled.values():
+        fix = "check its disk, and whether large packets reach it from the leader: a tunnel with a wrong MTU loses them"
+        yield Verdict.BAD, describe_stall(member.node_id, member.stall), fix
     for patient in cluster.patients:
         problem = next(iter(() if patient.examination is None else patient.examination.problems), "")
         if problem.startswith(NEEDS_RESTART):

@@ -80,6 +80,7 @@ def _document(report: RaftReport) -> Json:
                 "state": member.state or None,
                 "match_index": member.match_index,
                 "silence_seconds": member.silence,
+                "stall_seconds": member.stall,
                 "why_no_vote": member.why_no_vote or None,
             }
             for member in report.members
@@ -89,6 +90,8 @@ def _document(report: RaftReport) -> Json:
 
 
 def _print(report: RaftReport) -> None:
+    from orbit_lite.raft.core.status import describe_stall
+
     pairs: list[tuple[str, object]] = [
         ("node", report.node_id),
         ("cluster", report.cluster_id),
@@ -102,6 +105,7 @@ def _print(report: RaftReport) -> None:
     pairs += [("waits", report.waits)] if report.waits else []
     pairs += [("fault", report.fault)] if report.fault else []
     pairs += [("no vote", member.why_no_vote) for member in report.members if member.why_no_vote]
+    pairs += [("stalled", describe_stall(member.node_id, member.stall)) for member in report.members if member.stall]
     print_pairs(pairs)
     print()
     print_table(

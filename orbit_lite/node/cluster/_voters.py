@@ -12,6 +12,7 @@ from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeId
 from orbit_lite.raft import FollowerStatus, RaftConsensus
 from orbit_lite.raft.core.progress import ProgressState
+from orbit_lite.raft.core.status import describe_stall
 from orbit_lite.raft.operations import Operations
 from orbit_lite.telemetry.metrics import Sample
 
@@ -78,12 +79,16 @@ class Voters:
         return self._reasons.get(node_id, "")
 
     def warnings(self) -> tuple[str, ...]:
-        """Return a warning while voters are missing."""
-        missing = self.missing
-        if not missing:
-            return ()
-        voters = len(self._consensus.core.configuration.voters)
-        return (f"the cluster should have {voters + missing} voters, but has {voters}: `orbit-lite doctor` says why",)
+        """Return a warning while voters are missing and, on the leader, one for each stalled member."""
+        consensus = self._consensus
+        followers = consensus.status().followers if consensus.is_leader() else ()
+        warnings = [describe_stall(follower.node_id, follower.stall) for follower in followers if follower.stall]
+        if missing := self.missing:
+            voters = len(consensus.core.configuration.voters)
+            warnings.append(
+                f"the cluster should have {voters + missing} voters, but has {voters}: `orbit-lite doctor` says why"
+            )
+        return tuple(warnings)
 
     def samples(self) -> list[Sample]:
         return [Sample("orbit_raft_voters_missing", float(self.missing))]

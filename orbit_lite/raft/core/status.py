@@ -33,6 +33,11 @@ class FollowerStatus:
     stall: float = 0.0
 
 
+def describe_stall(node_id: NodeId, seconds: float) -> str:
+    """Return the sentence that names a stalled member."""
+    return f"{node_id} answers heartbeats, but has taken no entries for {seconds:.0f} s"
+
+
 @dataclass(frozen=True, slots=True)
 class RaftStatus:
     """A node at one moment. followers: empty unless it leads. transfer: the node that it hands over to.

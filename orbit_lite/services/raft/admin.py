@@ -26,9 +26,12 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RaftMemberReport:
-    """A member. state, match_index, silence (seconds): known to the leader only; empty and zero on other nodes.
+    """A member. Only the leader knows more than its id, address and vote; on other nodes the rest is empty or zero.
 
-    why_no_vote: what keeps a learner from a vote that the cluster needs; also known to the leader only.
+    Attributes:
+        silence: seconds since its last answer.
+        why_no_vote: what keeps a learner from a vote that the cluster needs.
+        stall: seconds for which it has answered heartbeats but taken no entries. 0 until that is overdue.
     """
 
     node_id: NodeId
@@ -38,6 +41,7 @@ class RaftMemberReport:
     match_index: int = 0
     silence: float = 0.0
     why_no_vote: str = ""
+    stall: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +75,7 @@ class RaftReport:
 class _MemberConverter(Converter[RaftMemberReport, lite.RaftMember]):
     node_id = Field(form=NODE)
     silence = Field("silence_seconds")
+    stall = Field("stall_seconds")
 
 
 class _ReportConverter(Converter[RaftReport, lite.GetRaftStatusResponse]):
@@ -136,6 +141,7 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
                 answer.state = follower.state.value
                 answer.match_index = follower.match_index
                 answer.silence_seconds = follower.silence
+                answer.stall_seconds = follower.stall
                 answer.why_no_vote = "" if member.voter else self._why_no_vote(member.node_id)
             members.append(answer)
         return lite.GetRaftStatusResponse(

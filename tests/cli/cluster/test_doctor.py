@@ -114,6 +114,18 @@ def test_two_voters_of_three_members_are_found_with_the_leaders_reason(missing: 
     assert found.evidence.endswith("; the reason")
 
 
+def test_a_voter_that_takes_no_entries_is_named_and_does_not_count() -> None:
+    leader = patient(A)
+    assert leader.raft is not None
+    *others, third = leader.raft.members
+    raft = replace(leader.raft, members=(*others, replace(third, stall=7.2)))
+    found = wrong(replace(leader, raft=raft), patient(B), patient(C))
+    assert found["members"].verdict is Verdict.BAD
+    assert found["members"].evidence == f"{C} answers heartbeats, but has taken no entries for 7 s"
+    assert found["quorum"].evidence == "2 of 3 voters take part, and 2 are needed: no more may fail"
+    assert found["quorum"].fix == f"get entries to {C} again"
+
+
 def test_a_voter_that_has_left_consensus_does_not_count() -> None:
     """It answers, but its disk is full."""
     broken = patient(C, free_bytes=0, sync=None)

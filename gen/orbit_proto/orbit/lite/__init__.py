@@ -3145,6 +3145,7 @@ class GetRaftStatusResponse(_orbit.Message):
 class RaftMember(_orbit.Message):
     """A member as the leader sees it. Other nodes know only its id, address and vote.
     why_no_vote: what keeps a learner from a vote that the cluster needs.
+    stall_seconds: how long it has answered heartbeats but taken no entries; 0 until that is overdue.
     """
 
     node_id: str = _orbit.field(1, 'string')
@@ -3154,6 +3155,7 @@ class RaftMember(_orbit.Message):
     match_index: int = _orbit.field(5, 'uint64')
     silence_seconds: float = _orbit.field(6, 'double')
     why_no_vote: str = _orbit.field(7, 'string')
+    stall_seconds: float = _orbit.field(8, 'double')
 
 
 @_orbit.message('orbit.lite.TransferLeadershipRequest')
