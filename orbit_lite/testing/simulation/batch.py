@@ -13,6 +13,8 @@ from typing import Any, TypeAlias
 
 from orbit_lite._compat import old_calls
 from orbit_lite.raft import StateMachine
+from orbit_lite.testing.simulation._kernel.driver import full_plan
+from orbit_lite.testing.simulation._majority import HARDSHIPS, MajoritySimulation
 from orbit_lite.testing.simulation.adversary import ATTACKS
 from orbit_lite.testing.simulation.machine import KeyValueMachine, Workload
 from orbit_lite.testing.simulation.run import Plan, Report, Simulation
@@ -26,6 +28,7 @@ Run: TypeAlias = Callable[..., Report]
 #: Effects of faults besides the faults themselves. A batch in which one never occurred has not tested it.
 EFFECTS = (
     *ATTACKS,
+    *HARDSHIPS,
     *(f"crash {point}" for point in ("before a write", "during a write", "after a write", "between sends")),
     "crash before applying",
     "crash after applying",
@@ -67,10 +70,18 @@ def run_seed(
     plan: Plan | None = None,
     traced: bool = False,
 ) -> Report:
-    """Run one seed. nodes: number of founders; None: 3 for even seeds, 5 for odd ones."""
+    """Run one seed. With the default machine and settings, seeds 14, 29, 44, … check the law of progress instead.
+
+    Args:
+        nodes: number of founders; None: 3 for even seeds, 5 for odd ones.
+    """
+    nodes = nodes or (5 if seed % 2 else 3)
+    is_default = state_machine is KeyValueMachine and workload is None and config in {None, SimulationConfig()}
+    if seed % 15 == 14 and nodes >= 3 and is_default:
+        return MajoritySimulation(seed, nodes, plan or full_plan(config), traced=traced).run()
     return Simulation(
         seed,
-        nodes or (5 if seed % 2 else 3),
+        nodes,
         state_machine=state_machine,
         workload=workload() if workload is not None else None,
         config=config,

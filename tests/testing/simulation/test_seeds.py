@@ -33,7 +33,7 @@ def test_no_rule_is_broken_although_what_can_go_wrong_does() -> None:
 def test_a_few_seeds_reach_what_takes_several_steps_in_a_row(faults: set[str], effect: str) -> None:
     raft = RaftConfig(snapshot_entries=5, snapshot_trailing_entries=0, snapshot_chunk_bytes=64)
     config = SimulationConfig(faults=frozenset(faults), raft=raft, adversary=0.0)
-    reports = (run_seed(seed, config=config) for seed in range(20))
+    reports = (run_seed(seed, config=config) for seed in range(100))  # about one in sixteen reaches the rarest
     report = next((one for one in reports if effect in one.coverage or not one.ok), None)
     assert report is not None, "no seed reaches it"
     assert not report.problem

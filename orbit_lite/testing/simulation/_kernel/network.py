@@ -76,6 +76,7 @@ class Network(Generic[_Host]):
         self.rate = inf
         self._queues: dict[Link, _Queue] = {}  # only of the links that are sending
         self._delays: dict[Link, list[float]] = {}  # one for each fault; inf: a cut
+        self._largest: dict[Link, int] = {}  # bytes; only of the links that lose large messages
         self._held: dict[Link, list[Callable[[], object]]] = {}
 
     # ------------------------------------------------------------ faults
@@ -90,6 +91,10 @@ class Network(Generic[_Host]):
     def cut(self, links: Iterable[Link], seconds: float = inf) -> None:
         """Lose the messages that are sent in the next seconds."""
         self.delay(links, inf, seconds)
+
+    def lose_large(self, links: Iterable[Link], largest: int) -> None:
+        """Lose the messages of more than `largest` bytes, as a tunnel with a wrong MTU does, until `heal`."""
+        self._largest.update(dict.fromkeys(links, largest))
 
     def hold(self, links: Collection[Link], seconds: float, *, spread: float = 0.0) -> None:
         """Keep messages back for some seconds, and `release` them then."""
@@ -107,6 +112,7 @@ class Network(Generic[_Host]):
         """End all faults, and lift the rate."""
         self.weather.lost = self.weather.doubled = self.weather.late = 0.0
         self._delays.clear()
+        self._largest.clear()
         self.release()
         self.rate = inf
         for queue in self._queues.values():
@@ -154,6 +160,8 @@ class Network(Generic[_Host]):
             self.coverage["message held back"] += 1
             self._held[link].append(partial(deliver, *arguments))
             return True
+        if self._largest and size > self._largest.get(link, size):
+            return False
         delay = max(self._delays[link]) if link in self._delays else 0.0
         if (luck := random()) < weather.lost or delay == inf:
             self.coverage["message cut off" if delay == inf else "message lost"] += 1

@@ -103,6 +103,17 @@ class Process(ManualLoop, VirtualTimeLoop):
         if seconds < math.inf:
             self.world.after(seconds, self._end_pause)
 
+    def block(self, seconds: float) -> None:
+        """Let the running callback take time, as `time.sleep` does: its clock advances, and nothing else runs."""
+
+        def catch_up() -> None:
+            self.ahead -= seconds  # the world's time has passed now
+
+        self.ahead += seconds
+        busy = max(self._paused_until - self.world.now, 0.0) + seconds
+        self.world.after(busy, catch_up)
+        self.pause(busy)
+
     def _end_pause(self) -> None:
         if self.world.now >= self._paused_until and self.is_alive and not self.runs:
             self.world.note(self.name, "goes on")

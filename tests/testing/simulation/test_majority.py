@@ -1,0 +1,70 @@
+"""The law of progress holds under each hardship, and the simulator notices when it does not."""
+
+from __future__ import annotations
+
+import pytest
+
+from orbit_lite.raft import exchange, replica
+from orbit_lite.raft.core import _stalls
+from orbit_lite.testing.simulation import Action, Plan, explain, run_seed
+from orbit_lite.testing.simulation._majority import HARDSHIPS
+
+LOSS, READS, APPLY, THIN = HARDSHIPS
+SEED = 29  # its transport reports moving bytes
+
+
+def run(hardship, draws=(0.0, 0.9, 0.0)):
+    return run_seed(SEED, 3, plan=Plan(1, 1, (Action(10.0, hardship, draws),)))
+
+
+@pytest.mark.parametrize("hardship", HARDSHIPS)
+def test_commands_commit_and_reach_the_members(hardship):
+    report = run(hardship)
+    assert not report.problem
+    assert report.coverage[hardship] == 1
+
+
+@pytest.mark.parametrize(
+    ("hardship", "module", "name", "without"),
+    [
+        (LOSS, _stalls, "find_successor", lambda *_: None),
+        (THIN, _stalls, "note_movement", lambda *_: None),
+        (APPLY, replica, "_SLICE", 1000),
+    ],
+)
+def test_a_rule_that_is_taken_out_is_missed(monkeypatch, hardship, module, name, without):
+    monkeypatch.setattr(module, name, without)
+    assert run(hardship).rule == "progress"
+
+
+def test_rounds_for_reads_leave_the_places_of_all_other_requests_free(monkeypatch):
+    refused = set()
+    send = exchange.Exchange.send
+
+    def watch(self, sent, answered):
+        def note(sent, outcome):
+            if isinstance(outcome, exchange.OverloadedError):
+                refused.add(sent._is_for_reads)
+            answered(sent, outcome)
+
+        send(self, sent, note)
+
+    monkeypatch.setattr(exchange.Exchange, "send", watch)
+    assert run(READS).ok
+    assert refused == {True}
+
+
+def test_a_failure_is_repeated_with_its_trace(monkeypatch):
+    monkeypatch.setattr(_stalls, "find_successor", lambda *_: None)
+    report = run(LOSS)
+    traced = explain(report)
+    assert (traced.rule, traced.digest) == ("progress", report.digest)
+    assert any(LOSS in line for line in traced.trace)
+
+
+@pytest.mark.slow
+@pytest.mark.seeds(1, of=8)
+def test_many_seeds_fulfil_the_law(seed):
+    for number in range(20 * seed, 20 * seed + 20):
+        report = run_seed(15 * number + 14)
+        assert not report.problem, f"orbit-lite sim --seeds 1 --first-seed {report.seed}: {report.problem}"
