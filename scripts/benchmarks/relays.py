@@ -16,6 +16,8 @@ from orbit_lite.background import Tasks
 HOST = "127.0.0.1"
 #: Stands for each process that is no node.
 CLIENT = -1
+#: Bytes of the largest packet that passes where large packets are lost.
+MTU = 1400
 
 
 class Relays:
@@ -24,6 +26,7 @@ class Relays:
     def __init__(self, pids: Callable[[], Sequence[int]]) -> None:
         self._pids = pids
         self._cut: set[tuple[int, int]] = set()
+        self._lossy: set[tuple[int, int]] = set()
         self._healed = asyncio.Event()
         self._servers: list[asyncio.Server] = []
         self._tasks = Tasks()
@@ -39,8 +42,13 @@ class Relays:
         self._cut = ways
         self._healed.clear()
 
+    def lose_large(self, ways: set[tuple[int, int]]) -> None:
+        """Stop each connection from these senders to these receivers at its first large packet, as a wrong MTU does."""
+        self._lossy = ways
+        self._healed.clear()
+
     def heal(self) -> None:
-        self._cut = set()
+        self._cut, self._lossy = set(), set()
         self._healed.set()
 
     async def close(self) -> None:
@@ -68,7 +76,7 @@ class Relays:
                     data = await reader.read(1 << 16)
                 except OSError:
                     data = b""
-                if way in self._cut:
+                if way in self._cut or (way in self._lossy and len(data) > MTU):
                     await self._healed.wait()
                 if not data or writer.is_closing():
                     return

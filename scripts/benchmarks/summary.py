@@ -59,7 +59,7 @@ _GRPC, _POSTGRES = (REFERENCE, "grpclib"), (durable.POSTGRES,)
 _DIRECT, _, _WAITING, _, _FORWARDED = (case.text for case in actors.CASES)
 _TOTALS = {"all": "durable call", "all, for a transfer": "transfer", "all, for a first call": "first call"}
 #: The cases of the scenario `failover` that the page shows.
-FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, failover.ON_ETCD)
+FAULTS = (failover.LEADER, failover.FROZEN, failover.DEAF, failover.LOSSY, failover.ON_ETCD)
 
 TABLES = {
     headline.SCENARIO: tuple(

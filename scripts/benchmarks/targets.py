@@ -361,8 +361,8 @@ def backlog_targets() -> Iterator[Target]:
 
 def failover_targets() -> Iterator[Target]:
     name = failover.SCENARIO
-    bounds = {failover.FOLLOWER: (3, 1.5), failover.LEADER: (4, 2), failover.BLOCKED: (4, 2)}
-    for case in (failover.FOLLOWER, failover.LEADER, failover.FROZEN, *failover.CUTS, failover.BLOCKED):
+    bounds = {failover.FOLLOWER: (3, 1.5), failover.LEADER: (4, 2), failover.BLOCKED: (4, 2), failover.LOSSY: (15, 3)}
+    for case in (failover.FOLLOWER, failover.LEADER, failover.FROZEN, *failover.CUTS, failover.LOSSY, failover.BLOCKED):
         most, goal = bounds.get(case, (6, 3.5))
         yield Target(f"longest wait, {case}", value(name, case, "s"), most, goal, more=False, unit="s")
     failed, lost = value(name, failover.ALL, "failed"), value(name, failover.LOAD, "lost")

@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any
 
 from benchmarks.processes import SideFailed
-from benchmarks.relays import CLIENT
+from benchmarks.relays import CLIENT, MTU
 from benchmarks.results import Results
 from benchmarks.run import OURS, Run, Step
 from benchmarks.served import NODES, PATIENCE, Served, serving
@@ -35,7 +35,8 @@ CUTS = CUT, DEAF, MUTE, APART = (
 )
 BLOCKED, BESIDE = "a method blocks: actors on other nodes", "a method blocks: its node's other actors"
 ON_ETCD = "kill -9 with the directory on etcd"
-FAULTS = (FOLLOWER, LEADER, FROZEN, *CUTS, BLOCKED, ON_ETCD)
+LOSSY = "the leader's large packets vanish"
+FAULTS = (FOLLOWER, LEADER, FROZEN, *CUTS, LOSSY, BLOCKED, ON_ETCD)
 LOAD, IDLE = "load beside four busy processes", "an idle cluster"
 CASES = (*FAULTS, LOAD, IDLE)
 WAITS, ALL = (*FAULTS[:-1], BESIDE, ON_ETCD), "all trials together"
@@ -102,6 +103,16 @@ class Caller:
             self._count = count
         self.longest = max(self.longest, time.perf_counter() - began)
 
+    async def grow(self) -> None:
+        """Save a change that needs a large packet."""
+        began = time.perf_counter()
+        try:
+            await self.actor.invoke("grow", 2 * MTU)
+        except OrbitError as error:
+            print(f"failover: a large change failed: {error!r}", file=sys.stderr)
+            self.failed += 1
+        self.longest = max(self.longest, time.perf_counter() - began)
+
     async def keep_calling(self, until: float, pause: float) -> None:
         """until: a time of `perf_counter`; the last call ends after it."""
         await asyncio.sleep(random.uniform(0.0, pause))
@@ -126,10 +137,11 @@ async def callers_of(cluster: Served, client: OrbitClient) -> dict[int, list[Cal
 
 async def trials(run: Run, case: str) -> None:
     """Measure a fault. Unless it names its victim, that is the leader and a follower by turns."""
-    async with serving(tls=run.tls, relayed=case in CUTS, etcd=run.etcd if case == ON_ETCD else None) as cluster:
+    is_relayed, hits_leader = case in {*CUTS, LOSSY}, case in {LEADER, LOSSY}
+    async with serving(tls=run.tls, relayed=is_relayed, etcd=run.etcd if case == ON_ETCD else None) as cluster:
         for repeat in range(run.repeats):
             leader, _ = await asyncio.gather(cluster.leader(), asyncio.sleep(SETTLES))
-            victim = leader if case == LEADER or (case != FOLLOWER and repeat % 2 == 0) else (leader + 1) % len(NODES)
+            victim = leader if hits_leader or (case != FOLLOWER and repeat % 2 == 0) else (leader + 1) % len(NODES)
             async with await cluster.client() as client:
                 await trial(run, case, cluster, client, victim)
             await cluster.kill(victim)
@@ -151,6 +163,9 @@ async def trial(run: Run, case: str, cluster: Served, client: OrbitClient, victi
     blocking = None
     if blocker is not None:
         blocking = asyncio.ensure_future(blocker.invoke("block", process.pid, watched))
+    elif case == LOSSY:
+        cluster.relays.lose_large({(victim, other) for other in [*others, CLIENT]})
+        await callers[others[0]][0].grow()
     elif case in CUTS:
         rest = others if case == APART else [*others, CLIENT]
         inward, outward = {(other, victim) for other in rest}, {(victim, other) for other in rest}

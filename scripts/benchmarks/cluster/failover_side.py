@@ -14,6 +14,7 @@ _has_blocked = False
 @dataclass
 class Count:
     calls: int = 0
+    ballast: str = ""
 
 
 @actor("Counter")
@@ -24,6 +25,10 @@ class Counter:
         """Return the process id, and the number of this call."""
         self.state.calls += 1
         return [os.getpid(), self.state.calls]
+
+    async def grow(self, size: int) -> None:
+        """Save a change of at least so many bytes."""
+        self.state.ballast = os.urandom(size).hex()
 
     async def block(self, pid: int, seconds: float) -> None:
         """Block the loop of this process, once."""
