@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from orbit_lite._text import ip_of
@@ -98,6 +99,14 @@ class Endpoint:
 
     def __str__(self) -> str:
         return self.url
+
+
+def host_of_authority(authority: str) -> str:
+    """Return the host in a value for the :authority pseudo-header. Raises ValueError."""
+    with suppress(ParseError):
+        if authority.isascii() and authority.isprintable():
+            return _authority(authority, authority)[0]
+    raise ValueError(f"authority: {quote(authority)!r} must be HOST or HOST:PORT, in ASCII")
 
 
 def _error(text: str, problem: str) -> ParseError:

@@ -81,6 +81,7 @@ class BlockingChannel:
         interceptors: Sequence[Interceptor] = (),
         proxy: str | bool | None = None,
         server_hostname: str | None = None,
+        authority: str | None = None,
     ) -> None:
         self._channel = Channel(
             host,
@@ -94,6 +95,7 @@ class BlockingChannel:
             interceptors=interceptors,
             proxy=proxy,
             server_hostname=server_hostname,
+            authority=authority,
         )
         self._loop = LoopThread(self._channel, "channel", self._channel.endpoint.url, _INSTEAD)
 

@@ -29,7 +29,7 @@ from orbit_lite.rpc.client.target import Target, UnaryMethod
 from orbit_lite.rpc.client.unary import reply_of
 from orbit_lite.rpc.context import Peer
 from orbit_lite.rpc.deadline import Deadline
-from orbit_lite.rpc.endpoint import Endpoint
+from orbit_lite.rpc.endpoint import Endpoint, host_of_authority
 from orbit_lite.rpc.interceptors import Interceptor
 from orbit_lite.rpc.link.connection import Connection
 from orbit_lite.rpc.link.exchange import Exchange
@@ -85,7 +85,9 @@ class Channel(CallMethods):
         proxy: an HTTP proxy, as `http://[USER:PASSWORD@]HOST:PORT`. None uses the variable `grpc_proxy`. True also uses
             `https_proxy` and `http_proxy`. False uses no proxy. Hosts in `no_grpc_proxy`, or else in `no_proxy`, are
             called directly.
-        server_hostname: the name that the server's certificate must have, if that is not `host`.
+        server_hostname: the name that the server's certificate must have. By default that is the host of `authority`.
+        authority: the `HOST` or `HOST:PORT` that each request names, for a proxy that routes by name. By default that
+            is the address that the channel dials.
         config: a `TransportConfig`, or grpclib's `Configuration`.
         codec: as in grpclib.
         status_details_codec: as in grpclib.
@@ -108,6 +110,7 @@ class Channel(CallMethods):
         tracing: CallTracing | None = None,
         proxy: str | bool | None = None,
         server_hostname: str | None = None,
+        authority: str | None = None,
         codec: CodecBase | None = None,
         status_details_codec: StatusDetailsCodecBase | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
@@ -123,6 +126,7 @@ class Channel(CallMethods):
 
             server_hostname = server_hostname or getattr(config, "ssl_target_name_override", None)
             config = TransportConfig(**settings_of(config))
+        named_host = None if authority is None else host_of_authority(authority)
         self._config = config or _DEFAULT
         if path is not None:
             self.endpoint = Endpoint(None, None, path=path, tls=bool(ssl))
@@ -130,7 +134,7 @@ class Channel(CallMethods):
             self.endpoint = Endpoint(host or "127.0.0.1", 50051 if port is None else port, tls=bool(ssl))
         credentials = Credentials(None if isinstance(ssl, bool) else ssl, metadata, proxy)
         self.dialer = Dialer(self.endpoint, self.config, credentials)
-        self.dialer.server_hostname = server_hostname
+        self.dialer.server_hostname = server_hostname or named_host
         self._connection: Connection | None = None  # the connection for new calls
         #: Number of connections made. While it stays the same, all answers come from the same peer.
         self.connections_made = 0
@@ -146,6 +150,7 @@ class Channel(CallMethods):
             self.endpoint,
             self.config,
             credentials,
+            authority=authority,
             interceptors=interceptors,
             compression=compression,
             wait_for_ready=wait_for_ready,

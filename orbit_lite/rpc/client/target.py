@@ -52,7 +52,10 @@ class UnaryMethod(Generic[R]):
 class Target:
     """A server, and what all calls to it share.
 
-    compression: "gzip" for requests, or None. wait_for_ready: calls wait while the server cannot be reached.
+    Args:
+        authority: what requests name, in place of the endpoint's address.
+        compression: "gzip" for requests, or None.
+        wait_for_ready: calls wait while the server cannot be reached.
     """
 
     def __init__(
@@ -61,6 +64,7 @@ class Target:
         config: TransportConfig,
         credentials: Credentials,
         *,
+        authority: str | None = None,
         interceptors: Sequence[Interceptor] = (),
         compression: str | None = None,
         wait_for_ready: bool = False,
@@ -78,7 +82,7 @@ class Target:
         #: Makes the calls in place of `ClientCall`, if the channel has grpclib's listeners or codecs.
         self.make_call: Callable[..., Any] | None = None
         scheme, shown = "https" if endpoint.tls else "http", credentials.metadata
-        heads = RequestHeads(scheme, endpoint.authority, USER_AGENT, packed=self.packed, metadata=shown)
+        heads = RequestHeads(scheme, authority or endpoint.authority, USER_AGENT, packed=self.packed, metadata=shown)
         #: Returns the headers of a request. An attribute for speed, since every call uses it.
         self.request_headers = heads.request
         self._set_metadata = heads._set_extra
