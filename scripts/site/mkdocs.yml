@@ -45,6 +45,7 @@ nav:
       - Protobuf messages: grpc/codec.md
       - Programs written for grpcio: grpc/grpcio.md
       - Load balancing and overload: grpc/balancing.md
+      - Behind a proxy: grpc/proxy.md
       - Work with Orbit-RS: grpc/orbit-rs.md
       - Serve Orbit-RS's actor stream: grpc/connection-service.md
       - Run three Raft nodes: grpc/three-raft-nodes.md

@@ -1,16 +1,24 @@
-"""Uploads through a real nginx, which ends a connection after some calls and ignores the streams that came later."""
+"""Calls through a real nginx: the guide "Behind a proxy", and uploads.
+
+nginx ends a connection after some calls, and ignores the streams that came later.
+"""
 
 import asyncio
+import re
 import shutil
 import socket
+import ssl
 import subprocess
+import sys
+from pathlib import Path
 
 import pytest
 from betterproto.lib.google.protobuf import StringValue
 from grpclib.const import Cardinality
 
 from orbit_lite.codec import ServiceStub
-from orbit_lite.rpc import BalancedChannel, ConnectionPool, Server
+from orbit_lite.rpc import BalancedChannel, Channel, ConnectionPool, RpcError, Server
+from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from tests import needs
 from tests.rpc.conftest import PATH, Service
 
@@ -22,32 +30,51 @@ events {}
 http {
     access_log off;
     client_body_temp_path temp; proxy_temp_path temp; fastcgi_temp_path temp; uwsgi_temp_path temp; scgi_temp_path temp;
-    upstream service { server 127.0.0.1:%d; keepalive 64; }
-    server {
-        listen 127.0.0.1:%d http2;
-        keepalive_requests %d;
-        location / { grpc_pass grpc://service; }
-    }
+    include site.conf;
 }
 """
+#: As in the guide, nginx has port 50051, and the server has 50052.
+UPLOADS = """
+upstream service { server 127.0.0.1:50052; keepalive 64; }
+server {
+    listen 127.0.0.1:50051 http2;
+    keepalive_requests %d;
+    location / { grpc_pass grpc://service; }
+}
+"""
+OTHER_SITE = """
+server {
+    listen 127.0.0.1:50051 default_server;
+    ssl_certificate shop.example.crt;
+    ssl_certificate_key shop.example.key;
+    return 404;
+}
+"""
+GUIDE = Path(__file__).parents[2] / "docs/grpc/proxy.md"
 CALLERS = 32
 
 pytestmark = [needs.fork, pytest.mark.skipif(NGINX is None, reason="nginx is not installed")]
+
+
+def with_ports(text, of_nginx, of_server):
+    return re.sub("5005[12]", lambda port: str(of_nginx if port[0] == "50051" else of_server), text)
 
 
 @pytest.fixture
 def nginx(tmp_path):
     processes = []
 
-    def start(port, calls_per_connection):
+    def start(site, port):
+        """Start nginx in front of the server at `port`, and return its own port."""
         with socket.create_server(("127.0.0.1", 0)) as listener:
             listener.setblocking(False)
             own_port = listener.getsockname()[1]
-            (tmp_path / "nginx.conf").write_text(CONFIG % (port, own_port, calls_per_connection), encoding="utf-8")
+            (tmp_path / "nginx.conf").write_text(CONFIG, encoding="utf-8")
+            (tmp_path / "site.conf").write_text(with_ports(site, own_port, port), encoding="utf-8")
             command = [NGINX, "-p", tmp_path, "-c", "nginx.conf", "-e", "stderr"]
             inherited = {"NGINX": f"{listener.fileno()};"}  # so the port listens before nginx has started
             processes.append(subprocess.Popen(command, env=inherited, pass_fds=[listener.fileno()]))
-        return f"http://127.0.0.1:{own_port}"
+        return own_port
 
     yield start
     for process in processes:
@@ -80,7 +107,7 @@ async def test_every_upload_arrives_once(nginx, name, uploads, chunk_bytes, call
 
     async with Server([Service(store, Cardinality.STREAM_UNARY)]) as server, ConnectionPool() as pool:
         await server.start("127.0.0.1", 0)
-        url = nginx(server.port, calls_per_connection)
+        url = f"http://127.0.0.1:{nginx(UPLOADS % calls_per_connection, server.port)}"
         channels = {
             "channel": pool.reserve(url),
             "pool": pool.channel(url),
@@ -90,3 +117,47 @@ async def test_every_upload_arrives_once(nginx, name, uploads, chunk_bytes, call
         callers = [upload(ServiceStub(channels[name]), numbers) for _ in range(CALLERS)]
         assert await asyncio.gather(*callers, return_exceptions=True) == [None] * CALLERS
     assert sorted(stored) == [(number, 2 * chunk_bytes) for number in range(uploads)]
+
+
+def block(name):
+    """Return the block of the guide whose fence ends with this word."""
+    return re.search(rf"^```.*\b{name}\n((?s:.*?))^```", GUIDE.read_text(encoding="utf-8"), re.MULTILINE)[1]
+
+
+@pytest.mark.slow
+@needs.shell
+@pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
+async def test_the_guide_serves_and_calls_with_mutual_tls(nginx, reserve_port, tmp_path):
+    async def run(*command):
+        return await asyncio.create_subprocess_exec(*command, cwd=tmp_path, stdout=subprocess.PIPE)
+
+    async def status(port, *, certificate="till", authority="shop.example", size=0, **options):
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.load_verify_locations(tmp_path / "ca.crt")
+        if certificate:
+            context.load_cert_chain(tmp_path / f"{certificate}.crt", tmp_path / f"{certificate}.key")
+        async with Channel("127.0.0.1", port, ssl=context, authority=authority, **options) as channel:
+            try:
+                await HealthStub(channel).check(HealthCheckRequest("x" * size), metadata={"x-client": "CN=forged"})
+            except RpcError as error:
+                return error.code.name
+        return "OK"
+
+    assert await (await run("sh", "-ec", block("sh"))).wait() == 0
+    behind = reserve_port()
+    front = nginx(block("shop.conf") + OTHER_SITE, behind)
+    for size in (0, 2_000_000):
+        assert await status(front, size=size) == "UNAVAILABLE"
+    server = await run(sys.executable, "-c", with_ports(block("backend.py"), front, behind))
+    try:
+        assert await server.stdout.readline() == b"serving\n"
+        assert await (await run(sys.executable, "-c", with_ports(block("till.py"), front, behind))).wait() == 0
+        for size in (0, 2_000_000):
+            assert await status(front, size=size) == "OK"
+            assert await status(front, size=size, certificate=None) == "UNAUTHENTICATED"
+        assert await status(behind, authority="backend") == "PERMISSION_DENIED"
+        assert await status(front, authority=None, server_hostname="shop.example") == "UNIMPLEMENTED"
+    finally:
+        server.terminate()
+        printed, _ = await server.communicate()
+    assert printed.splitlines() == [b"called by CN=till"] * 5
