@@ -35,6 +35,7 @@ from orbit_lite.background import start_thread
 from orbit_lite.errors import ConfigurationError, Executed, InvocationFailed, OrbitError
 from orbit_lite.model import AddressableReference, Attempt, InvocationRequest, Json, NodeId, Outcome
 from orbit_lite.model._updates import Topic, Update
+from orbit_lite.node import NodeConfig
 from orbit_lite.testing._threads import POLL, NewThreads, OnLoop
 from orbit_lite.testing.clock import Deadlock, VirtualTimeLoop
 from orbit_lite.testing.simulation._kernel.network import between
@@ -53,6 +54,13 @@ _Result = TypeVar("_Result")
 _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 
 
+class _Cluster(Cluster):
+    """Its leases are short, but it waits as long for a silent runner as nodes with default settings do."""
+
+    def _new_member(self, node_id: NodeId, **options: Any) -> Member:
+        return super()._new_member(node_id, runner_patience=2 * NodeConfig().lease_duration, **options)
+
+
 class MemoryCluster(ActorAccess):
     """Nodes n1, n2, … with durable actors. The test is an external client that uses `actor` and `transact`.
 
@@ -61,7 +69,7 @@ class MemoryCluster(ActorAccess):
 
     def __init__(self, nodes: int = 3, *, actors: Iterable[type | ActorGroup] = (), seed: int = 0) -> None:
         self._world = World(seed)
-        self._cluster = cluster = Cluster(self._world, nodes)
+        self._cluster = cluster = _Cluster(self._world, nodes)
         self._client = _Client(cluster.network, cluster.nodes, self._ensure_started)
         self._has_played = self._is_playing = self._may_start = False
         self._runner: threading.Thread | None = None  # in real time

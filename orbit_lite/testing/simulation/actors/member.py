@@ -288,6 +288,7 @@ class Member(LocalNode):
 
     replayed: entries that its store holds already. resources: take part in two-phase commit, by name. partners: the
     nodes of other clusters. around_steps: is entered for each attempt at a step of a workflow, with its actor and name.
+    runner_patience: see `Runners.patience`.
     """
 
     def __init__(
@@ -303,11 +304,13 @@ class Member(LocalNode):
         placement: Mapping[str, NodeId] = {},
         partners: Iterable[NodeId] = (),
         records: RecordsMachine | None = None,
+        runner_patience: float = 2 * LEASE,
         around_steps: Callable[[Member, AddressableReference, str], AbstractContextManager[None]] = lambda *_: (
             nullcontext()
         ),
     ) -> None:
         self._around_steps = around_steps
+        self._runner_patience = runner_patience
         addresses = {partner: _url_of(partner) for partner in partners}
         config = NodeConfig(lease_duration=LEASE, announce_interval=LEASE / 2, placement=placement, partners=addresses)
         super().__init__(node_id, config, registry, ConnectionPool(), incarnation)  # the pool never dials
@@ -353,6 +356,7 @@ class Member(LocalNode):
         host = partial(Hosting, peers=calls, coordinators=calls, ask_verdict=calls.ask_verdict, members=tuple)
         self.wiring = Wiring(self, host, raft, sender=calls)
         self.actors._workflows.engine.runners.others = calls
+        self.actors._workflows.engine.runners.patience = self._runner_patience
         probation = self.wiring.hosting.probation
         probation.inherit(*self._evidence())
         self._evidence = probation.evidence

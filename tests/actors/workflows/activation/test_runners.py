@@ -15,6 +15,7 @@ from orbit_lite.testing import MemoryCluster, virtual_time
 pytestmark = pytest.mark.newest
 
 #: Twice the default `lease_duration`.
+#: The seconds that the manual names for a silent runner.
 PATIENCE = 30
 
 
@@ -59,8 +60,6 @@ class Cluster(MemoryCluster):
         """Launch a run, and return it once its step runs."""
         run = await self.submit(script)
         await self.until("begins")
-        for engine in self.engines:
-            engine.runners.patience = PATIENCE
         return run
 
     async def until(self, event, count=1):
