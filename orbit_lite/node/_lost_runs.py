@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final, NoReturn
 
+from orbit_lite._actors.scheduled.corrections import ClockSteps
 from orbit_lite._actors.workflows.control.lost_runs import OwnMarks, fire_orphans, keep_checking
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
@@ -32,7 +33,16 @@ def own_marks_part(actors: ActorSystem, records: Records) -> Part:
 
     def start() -> None:
         marks = OwnMarks(records, engine.recoveries, lambda: shared.ownership.permit() is not None)
-        checks = keep_checking(marks.check, engine.recoveries.marked, is_shared=lambda: shared.database is not None)
+        steps = ClockSteps(records.now)
+
+        async def check() -> bool:
+            # No timed recovery wakes a run that has a mark.
+            workflows = actors._workflows.loaded
+            if steps.take() and workflows is not None:
+                await workflows.reread_clock()
+            return await marks.check()
+
+        checks = keep_checking(check, engine.recoveries.marked, is_shared=lambda: shared.database is not None)
         tasks.spawn(checks, "look for lost runs")
 
     engine.recoveries.may_mark = may_mark

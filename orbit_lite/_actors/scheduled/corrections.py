@@ -105,6 +105,25 @@ def _set_plan(update: lite.RecordedCallUpdate, due: int, plan: Plan) -> None:
     update.fired_ms = list(plan.fired)
 
 
+class ClockSteps:
+    """Notices that the time of day was set. now: returns it in milliseconds."""
+
+    def __init__(self, now: Callable[[], int]) -> None:
+        self._now = now
+        self._lead = self._read_lead()
+
+    def _read_lead(self) -> float:
+        return self._now() - 1000 * asyncio.get_running_loop().time()
+
+    def take(self) -> float:
+        """Return the milliseconds by which the clock was set forward since the last step; 0 within `SLACK_MS`."""
+        step = self._read_lead() - self._lead
+        if abs(step) <= SLACK_MS:
+            return 0.0
+        self._lead += step
+        return step
+
+
 class Corrections:
     """Looks through the calls of a store.
 
@@ -129,15 +148,14 @@ class Corrections:
     async def watch(self, leads: Callable[[], bool], on_step: Callable[[], None]) -> None:
         """Watch the clock until cancelled. on_step: called after it was set, in either direction."""
         loop = asyncio.get_running_loop()
-        lead = self._journal.now() - 1000 * loop.time()
+        steps = ClockSteps(self._journal.now)
         set_back_at = math.inf
         while True:
             await asyncio.sleep(_WATCH_INTERVAL)
-            step = self._journal.now() - 1000 * loop.time() - lead
-            if abs(step) > SLACK_MS:
-                lead += step
+            step = steps.take()
+            if step:
                 on_step()
-            if step < -SLACK_MS:
+            if step < 0:
                 set_back_at = loop.time()
                 self.begin()
             elif self._next_look < math.inf and loop.time() >= set_back_at + _SECOND_LOOK:

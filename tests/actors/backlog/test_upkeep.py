@@ -1,6 +1,7 @@
 """A run that waits on a living node costs nothing, and a run that is lost still goes on soon."""
 
 import asyncio
+import itertools
 from collections import Counter
 from dataclasses import dataclass
 
@@ -9,6 +10,7 @@ import pytest
 from orbit_lite import Executed, OverloadedError, actor, workflow
 from orbit_lite._actors.backlog import waits
 from orbit_lite._actors.workflows.activation import recoveries
+from orbit_lite._actors.workflows.control.actor_runs import runs_in
 from orbit_lite._actors.workflows.control.operations import Operations
 from orbit_lite._store.journal import Journal
 from orbit_lite.model.records import RUNNING_RUN_DUES
@@ -27,6 +29,12 @@ async def work(number: int) -> None:
     begun[number] = now()
     counts["steps"] += 1
     await asyncio.sleep(10_000)
+
+
+async def fail_once(number: int) -> None:
+    counts["attempts", number] += 1
+    if counts["attempts", number] == 1:
+        raise ConnectionError
 
 
 @dataclass
@@ -59,6 +67,22 @@ class Order:
             await self.context.actor(Stock, 0).take()
 
         await self.context.step("take", take)
+
+    @workflow
+    async def visit(self, _: int) -> None:
+        await self.context.step("visit", asyncio.sleep, 2)
+
+    @workflow
+    async def nap_beside_work(self, number: int) -> None:
+        working = asyncio.ensure_future(self.context.step("work", work, number))
+        await asyncio.sleep(3_600)
+        working.cancel()
+
+    @workflow
+    async def retry_beside_work(self, number: int) -> None:
+        working = asyncio.ensure_future(self.context.step("work", work, number))
+        await self.context.step("fail", fail_once, number, retries=1, backoff=1_000)
+        working.cancel()
 
     @workflow
     async def nap(self, _: int) -> None:
@@ -166,6 +190,50 @@ async def test_a_single_lost_run_is_found_among_many(node):
     node.system._cells[recovery.call.target].durable.turns.commits.lose("the test says so")
     await asyncio.sleep(20)
     assert counts["recoveries"] == 1
+
+
+@pytest.mark.slow
+@virtual_time
+async def test_a_run_whose_commit_fails_is_found_in_seconds_among_many(node):
+    await launch(node, "work", range(320))
+    await asyncio.sleep(3)
+    for number in (0, 319, 160):
+        counts.clear()
+        node.system._cells[node.actor(Order, number)._reference].durable.turns.commits.lose("the test says so")
+        await asyncio.sleep(2.5)
+        assert counts["steps"] == 1
+
+
+@pytest.mark.slow
+@virtual_time
+async def test_a_comparison_ends_although_new_runs_arrive_faster_than_it_goes(node):
+    async def keep_launching():
+        for first in itertools.count(1, 20):
+            await launch(node, "visit", range(first, first + 20))
+            await asyncio.sleep(0.5)
+
+    launching = asyncio.create_task(keep_launching())
+    await asyncio.sleep(2)
+    await launch(node, "work", [0])
+    await asyncio.sleep(4)
+    cell = node.system._cells[node.actor(Order, 0)._reference]
+    runs_in(cell).executions.discard(*runs_in(cell).executions.by_run)  # nothing tells of this loss
+    await asyncio.sleep(6)
+    launching.cancel()
+    assert counts["steps"] == 2
+
+
+@pytest.mark.parametrize(("method", "seconds"), [("nap_beside_work", 7_200), ("retry_beside_work", -7_200)])
+@pytest.mark.parametrize("count", [1, 30])
+@virtual_time
+async def test_a_run_with_a_running_step_follows_a_clock_that_is_set(node, method, seconds, count):
+    runs = await launch(node, method, range(count))
+    await asyncio.sleep(5)
+    node._began += seconds
+    node._wiring._deliveries._wakeup.set()  # a MemoryNode does not watch its clock
+    node._wiring._deliveries._corrections.begin()
+    await asyncio.sleep(16)
+    assert {await run.status() for run in runs} == {"completed"}
 
 
 @virtual_time

@@ -3,6 +3,8 @@
 While an actor system has few executions, a recovery is due in a few seconds. If it finds its execution at work, it is
 scheduled again. With more executions, a recovery is a *mark*: it never falls due by itself, and its time stands for the
 actor system that has the execution. `control.lost_runs` fires the marks whose executions are gone.
+
+A timed recovery also wakes its execution. No code may rely on that: the nox session `marks` runs the tests without it.
 """
 
 from __future__ import annotations
@@ -40,6 +42,8 @@ class Recoveries:
         self.may_mark: Callable[[], bool] = lambda: False
         #: Set whenever a turn writes a mark.
         self.marked = asyncio.Event()
+        #: Whether an execution has failed since the last comparison of the marks began.
+        self.has_loss = False
         #: By actor and run id. A run's next execution may begin before its last execution has ended.
         self._executions = Counter[tuple[AddressableReference, str]]()
 
@@ -53,6 +57,11 @@ class Recoveries:
         self._executions[key] -= 1
         if not self._executions[key]:
             del self._executions[key]
+
+    @property
+    def runs(self) -> int:
+        """How many runs are in memory."""
+        return len(self._executions)
 
     def has_execution(self, actor: AddressableReference, run_id: str) -> bool:
         """Return whether a run is in memory."""

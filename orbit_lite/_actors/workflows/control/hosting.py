@@ -64,6 +64,8 @@ _SHORT_WAIT: Final = 1.0
 _PASSING_DELAY: Final = 0.5
 #: Characters of arguments that such a call has at most.
 _MAX_URGENT_SIZE: Final = 8_192
+#: Executions that read the clock anew in one round of the event loop.
+_WOKEN_AT_ONCE: Final = 8
 #: The operations that change no run.
 _QUESTIONS: Final = ("status", "wait")
 
@@ -116,6 +118,13 @@ class Workflows:
         """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
         runs = runs_in(cell)
         return runs is not None and bool(runs.services.waiters.by_run or runs.executions.by_run)
+
+    async def reread_clock(self) -> None:
+        """Let the executions read the time of day, because it was set. They wait by the event loop's clock."""
+        for count, execution in enumerate(self._executions(), start=1):
+            execution.notifications.notify()
+            if count % _WOKEN_AT_ONCE == 0:  # their times may all be up
+                await asyncio.sleep(0)
 
     async def lend(self, call: ActorCall, actor: AddressableReference, run_id: str) -> None:
         """Let the run that a call awaits here, if any, share the slots of another run. Raises OrbitError."""

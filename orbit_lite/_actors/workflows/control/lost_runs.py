@@ -1,7 +1,9 @@
 """Fires the marks of running runs whose executions are gone; see `activation.recoveries`.
 
 Each actor system compares its own marks with its executions, one page a second. That finds what it has lost by a
-restart, a lost lease or a failed commit. One member of the cluster fires the marks of the nodes that cannot do so.
+restart, a lost lease or a failed commit. A comparison ends with the marks that existed when it began, however fast new
+marks arrive. Once an execution has failed, the pages follow each other quickly, until a whole comparison has been made.
+One member of the cluster fires the marks of the nodes that cannot do so.
 
 A fired mark is an ordinary recovery, which does no harm if its run is at work after all. So neither check has to be
 exact, or to agree with other nodes.
@@ -29,6 +31,8 @@ _PAGE: Final = 32
 _MIN_PAUSE: Final = 1.0
 #: up to so many seconds.
 _MAX_PAUSE: Final = 60.0
+#: Seconds between two pages after an execution has failed.
+_PAUSE_AFTER_LOSS: Final = 0.02
 #: Seconds between the looks at whether fired marks were delivered. After the last, their actors count as blocked.
 _DELIVERY_PAUSES: Final = (0.02, 0.05, 0.1, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
 
@@ -76,22 +80,43 @@ class OwnMarks:
         self._may_run = may_run
         #: The number of the last mark that was checked; 0 to begin with the oldest.
         self._position = 0
+        #: The runs that were in memory when this comparison began, less the marks that it has found at work.
+        self._runs_left = 0
+        #: Whether an execution had failed when this comparison began.
+        self._follows_loss = False
 
     async def check(self) -> bool:
         """Check the next page, and go on while runs are lost. Return whether there may be marks. Raises OrbitError."""
-        due = self._recoveries.mark_time
+        recoveries = self._recoveries
+        due = recoveries.mark_time
         has_marks = bool(self._position)
         while self._may_run():
+            if not self._position:
+                self._begin_comparison()
             marks = await _page(self._records, due, self._position)
             has_marks |= bool(marks)
-            may_stay = bool(marks) and self._recoveries.may_mark()
+            may_stay = bool(marks) and recoveries.may_mark()
             lost = [number for number, mark in marks.items() if not (may_stay and self._is_at_work(mark))]
             await _fire(self._records, due, lost)
-            self._position = max(marks) if len(marks) == _PAGE else 0
-            if not lost or not self._position:
+            self._runs_left -= len(marks) - len(lost)
+            # Marks come in the order of their age. If more are at work than runs were in memory, the last one is new.
+            if len(marks) < _PAGE or self._runs_left < 0:
+                self._position = 0
+                self._follows_loss = False
                 return has_marks
+            self._position = max(marks)
+            if lost:
+                continue
+            if not (self._follows_loss or recoveries.has_loss):
+                return True
+            await asyncio.sleep(_PAUSE_AFTER_LOSS)
         self._position = 0
         return True
+
+    def _begin_comparison(self) -> None:
+        self._runs_left = self._recoveries.runs
+        self._follows_loss |= self._recoveries.has_loss
+        self._recoveries.has_loss = False
 
     def _is_at_work(self, mark: LaterCall) -> bool:
         _, run_id = json.loads(mark.arguments)

@@ -51,6 +51,7 @@ class RunTasks:
             self.fail()
             _log.debug("= run %s of %s is left to its recovery: %s", quote(self._run_id), str(self._host), error)
         except Exception:  # noqa: BLE001  # nobody awaits the task
+            self._host.engine.recoveries.has_loss = True
             self.stop()
             _log.exception("run %s of %s is left to its recovery", quote(self._run_id), str(self._host))
         finally:
@@ -80,6 +81,7 @@ class RunTasks:
     def fail(self) -> None:
         """End the execution, because it or its activation cannot go on."""
         host = self._host
+        host.engine.recoveries.has_loss = True
         self.let_go(
             has_store_failed=not host.turns.commits.is_alive or had_outage(host.cell.shared.database, AFTERMATH)
         )
