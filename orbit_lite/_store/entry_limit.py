@@ -1,7 +1,8 @@
-"""Limits the items of an entry to as many as this machine handles without blocking its event loop for long.
+"""Limits the items of a log entry to as many as this computer handles without blocking its event loop for long.
 
-An entry is encoded and applied in one piece, and all its callers go on in the same round of the loop. What that takes
-depends on the machine and on the callers, so it is measured: by how late the loop is while a large entry is under way.
+An entry is encoded and applied in one piece, and all its callers resume in the same round of the loop. How long that
+takes depends on the computer and on the callers. So it is measured, by how late the loop's timers fire while a large
+entry is under way.
 """
 
 from __future__ import annotations
@@ -12,13 +13,13 @@ from typing import Final
 
 #: Seconds for which an entry may block the loop: a tenth of the default lease.
 _MAX_BLOCK: Final = 0.2
-#: Seconds between two looks at the loop.
+#: Seconds between two checks of how late the loop is.
 _TICK: Final = _MAX_BLOCK / 8
 #: Items that an entry may always have, since something else may be what blocks the loop.
 MIN_ITEMS: Final = 32
 #: The limit until an entry was measured.
 _FIRST_ITEMS: Final = 128
-#: Seconds for which a measurement allows more than that. The next burst may have items that cost more.
+#: Seconds for which a measurement may keep the limit above that. The next burst may have items that cost more.
 _MEMORY: Final = 2.0
 #: The limit is at most this multiple of the last entry that was measured.
 _MAX_GROWTH: Final = 4
@@ -27,14 +28,18 @@ BYTES_PER_ITEM: Final = 2_048
 
 
 class EntryLimit:
-    """items: how many commits the next entry may have, and how many claims and other questions besides."""
+    """An adaptive limit on the size of log entries, which keeps them from blocking the event loop.
+
+    Attributes:
+        items: How many commits the next entry may have. It may have as many claims and other requests besides.
+    """
 
     def __init__(self) -> None:
         self.items = _FIRST_ITEMS
         self._expiry: asyncio.TimerHandle | None = None
 
     async def measure(self, items: int, sending: Awaitable[None]) -> None:
-        """Await the sending of an entry of so many items, and set the limit by the longest block of the loop."""
+        """Await `sending`, for an entry of `items` items, and adjust the limit to the longest stall of the loop."""
         loop = asyncio.get_running_loop()
         looked = loop.time()
         longest = _TICK

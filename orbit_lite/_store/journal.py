@@ -1,25 +1,26 @@
-"""Journal: writes the changes of this node's durable actors into the log.
+"""Writes the changes of this node's durable actors into the log, many changes in each entry.
 
 One entry is in flight at a time. Changes that arrive meanwhile go into the next entry, merged per actor. So a busy node
 needs few entries, and a busy actor is not limited to one call per write. An entry costs as much as ten calls, and a
-quick disk leaves no time for changes to arrive. So a busy journal also waits for its callers to come back. An
+quick disk leaves no time for changes to arrive. So a busy journal also waits briefly for its callers' next changes. An
 entry has at most as many items as `entry_limit` allows.
 
 An entry that may have been lost is resent with the same number, so the machine detects duplicates. So a commit is
 either done or refused, unless the cluster does not answer for `_PATIENCE` seconds.
 
-Entries are packed (version 4) once the log has confirmed that all members read that. Until then an entry has the oldest
-version that can express it, and the first commit that needs a newer one waits for such a confirmation. Nothing
-waits for version 5: until it is confirmed, homes are released by the directory's own entries, and all actors claimed.
+Entries are packed (version 4) once the log has confirmed that all members read that version. Until then an entry has
+the oldest version that can express it, and the first commit that needs a newer version waits for such a confirmation.
+Nothing waits for version 5. Until it is confirmed, the directory releases homes by entries of its own, and even a new
+actor needs a claim.
 
-A commit that is larger than an entry travels in parts, one such commit at a time. The parts have no effect until a last
-entry names them. Commits of other actors pass one that waits for either reason. No heartbeat and no other commit then
-waits behind one large message.
+A commit that is larger than an entry is sent in parts, one such commit at a time. So no heartbeat and no other commit
+waits behind one large message. The parts have no effect until a last entry names them. Commits of other actors overtake
+a commit that waits for its parts or for a version.
 
 An actor's first call takes two entries: one for its claim, and then one for its change. If the log has the directory
 too, the actor's new home can travel with the claim. With a single entry, the method would run before its node owns the
-actor: perhaps on two nodes at once, or on a stale state, and with effects that nothing undoes. The
-release of a home waits a moment for an entry that leaves anyway.
+actor: perhaps on two nodes at once, or on a stale state, and with effects that nothing undoes. The release of a home
+waits a moment for an entry that is sent anyway.
 """
 
 from __future__ import annotations
@@ -96,30 +97,41 @@ _LONGEST_QUESTION: Final = LONGEST_ID + 1024
 #: Seconds to wait for the members' versions, and for this node to catch up before a transaction with an id.
 _VERSION_PATIENCE: Final = 10.0
 _READ_PATIENCE: Final = 1.0
-#: Seconds between two questions whether all members read a version of packed entries.
+#: Seconds between two checks whether all members read a version of packed entries.
 _VERSION_PAUSE: Final = 10.0
 #: Seconds for which the release of a home waits for an entry. A move of an actor waits as long.
 _RELEASE_DELAY: Final = 0.1
-#: Turns of the loop without a new change after which a busy journal sends: a call needs some from its socket to here.
+#: A busy journal sends after so many rounds of the loop without a new change. A call needs several rounds to get here.
 _QUIET_TURNS: Final = 4
-#: From so many callers on, it waits for those that it has answered, and allows them so many seconds more.
+#: With at least _CROWD callers, the journal waits for their next changes, and allows _ROUND_TRIP more seconds for that.
 _CROWD: Final = 8
 _ROUND_TRIP: Final = 0.002
-#: Most seconds for which it waits for changes. Apart from a crowd, no longer than the last entry took.
+#: The most seconds for which it waits for changes. With fewer callers, it waits no longer than the last entry took.
 _LONGEST_GATHERING: Final = 0.01
 _MOMENTS, _WAITING, _VERSION = map(attrgetter, ("moments", "waiting", "version"))
 
 
 class Log(Protocol):
-    """The part of RaftConsensus that the journal needs. No other node reads a log that has `_is_private`."""
+    """The part of RaftConsensus that the journal needs.
+
+    A log may set the attribute `_is_private`, to say that no other node reads its entries.
+    """
 
     async def propose(self, machine: str, data: bytes, *, version: int = ..., timeout: float | None = ...) -> bytes:
-        """See `RaftConsensus.propose`. An empty entry has no effect on the records."""
+        """Commit an entry to a state machine, and return its reply; see `RaftConsensus.propose`.
+
+        An empty entry has no effect on the records.
+        """
 
 
 @dataclass(slots=True)
 class _Question:
-    """Items for the list `kind` of a `Draft`. waiting: for the first abort's outcome, or else the entry's index."""
+    """A request other than a commit, such as a claim or an abort, that waits for an entry.
+
+    Attributes:
+        kind: The name of the list in `Draft` to which the items go.
+        waiting: The futures of the callers. They get the first abort's outcome, or for other kinds the entry's index.
+    """
 
     kind: str
     items: list[bytes]
@@ -127,7 +139,12 @@ class _Question:
 
 
 class _Entry:
-    """An entry in flight. left: room for more. partial: the commit of which it has a part."""
+    """A log entry that is being filled or is in flight, with the commits and requests in it.
+
+    Attributes:
+        left: The bytes that are still free.
+        partial: The large commit of which this entry carries a part, if any.
+    """
 
     def __init__(self, left: int) -> None:
         self.left, self.draft, self.is_empty = left, Draft(), True
@@ -138,7 +155,7 @@ class _Entry:
         self.weight = 0
 
     def reserve(self, size: int) -> bool:
-        """Take the room for an item if it fits, or if it is the first. Return whether it may be added."""
+        """Reserve `size` bytes for an item, and return whether it may be added. The first item always may."""
         if size > self.left and not self.is_empty:
             return False
         self.left -= size + PER_ITEM
@@ -146,7 +163,7 @@ class _Entry:
         return True
 
     def settle(self, reply: lite.RecordsReply) -> None:
-        """Tell all callers what the cluster has decided."""
+        """Resolve the futures of all commits and requests in this entry from the cluster's reply."""
         for refusal in reply.refused:
             settle(self.commits[refusal.position].waiting, _error_of(refusal))
         for commit in self.commits:
@@ -163,12 +180,19 @@ class _Entry:
 
 
 class Journal:
-    """See `Records`. Call `close` at the end.
+    """Batches this node's commits and claims into log entries, and answers reads from the store.
 
-    name: never used before in this cluster. clock: returns the cluster's clock in milliseconds, which never goes back.
-    now: see `Records.now`. max_bytes: the size limit of an entry. read: waits until the store has all that the log has
-    committed, for at most so many seconds; None: it always has. compatible_with: the node's setting. may_pack: whether
-    the node's settings allow packed entries in the Raft log.
+    It implements `Records`, which documents the methods. Call `close` at the end.
+
+    Args:
+        name: A name for this journal that was never used before in this cluster.
+        clock: Returns the cluster's clock in milliseconds, which never goes back.
+        now: Returns the Unix time in milliseconds, from which actors compute when their scheduled calls are due.
+        max_bytes: The size limit of an entry.
+        read: Waits, for at most the given seconds, until the store has all that the log has committed. None if the
+            store always has.
+        compatible_with: The node's setting of that name, which forbids formats that an older release cannot read.
+        may_pack: Whether the node's settings allow packed entries in the Raft log.
     """
 
     def __init__(
@@ -190,7 +214,7 @@ class Journal:
         self._name = name
         self._clock = clock
         self._now = now
-        #: What an entry has for its items.
+        #: The bytes that an entry has for its items.
         self._room = max_bytes - len(Draft().write(name, 0, 0, is_packed=True)) - PER_ITEM
         self._read = read
         self._read_reply: Callable[[bytes], lite.RecordsReply] = decoder_of(lite.RecordsReply)
@@ -198,7 +222,7 @@ class Journal:
         self._is_packed: bool = getattr(log, "_is_private", False) or getattr(store, "_is_private", False)
         self._may_pack = may_pack
         self._packing: asyncio.Task[None] | None = None
-        self._has_asked_to_pack = asyncio.Event()  # set after the first answer, whichever that is
+        self._has_asked_to_pack = asyncio.Event()  # set after the first answer, whether yes or no
         self.compatible_with = compatible_with
         self._newest = allowed_version("entries", ENTRY_VERSION, compatible_with)
         #: Whether entries may have releases and creations.
@@ -217,7 +241,7 @@ class Journal:
         self._sending: asyncio.Task[None] | None = None
         self._arrived = 0  # how many changes and questions have come since the last entry was taken
         self._callers = 0  # how many there were when the last entry ended, with its own
-        self._gathered: list[asyncio.Future[None]] = []  # waits until as many have come again
+        self._gathered: list[asyncio.Future[None]] = []  # resolved once as many have arrived again
         self._gathering: float | None = None  # while the journal is busy: the seconds that the last entry took
         self._is_closed = False
         self._committed = self._refused = self._claimed = 0
@@ -349,23 +373,23 @@ class Journal:
         return life
 
     def _claim_early(self, actor: AddressableReference) -> None:
-        """Claim an actor in the entry that is to give it its home here. `claim` or `_drop_claim` must follow.
+        """Claim an actor in the same entry that places it on this node. `claim` or `_drop_claim` must follow.
 
-        `claim` uses this one only if it is still the latest. If the actor gets another home, it costs that node at
-        worst a refused commit, like the late claim of a node that has lost its lease.
+        `claim` uses the early claim only if it is still the latest. If the actor is placed on another node, the early
+        claim costs that node at worst a refused commit, like the late claim of a node that has lost its lease.
         """
         if (name := actor_to_text(actor)) not in self._early and name not in self._held:
             self._early[name] = self._ask("claims", _encoded(name))
 
     def _early_life(self, name: str) -> Life | None:
-        """Return the life of an early claim that is decided, and still the latest one."""
+        """Return the record from the actor's early claim, if that claim is decided and still the latest; else None."""
         if (early := self._early.get(name)) is not None and early.done() and isinstance(self._store, RecordsMachine):
             with suppress(OrbitError):
                 return self._store.life(name, early.result())
         return None
 
     def _take_claim(self, actor: AddressableReference) -> Life | None:
-        """Return what `claim` would, if there is nothing to wait for."""
+        """Use up the actor's early claim, and return what `claim` would. Return None if `claim` would have to wait."""
         life = self._early_life(name := actor_to_text(actor))
         if life is None or prepared_state(life.state) is not None:
             return None
@@ -380,7 +404,11 @@ class Journal:
         self._early.pop(name, None)
 
     def _place(self, actor: AddressableReference, node_id: NodeId) -> asyncio.Future[Any] | None:
-        """Have the next entry ask the directory for a home. Return its end; None: entries are not packed yet."""
+        """Ask the directory, in the next entry, to place an actor on a node.
+
+        Returns:
+            A future that completes when the entry is decided, or None if entries are not packed yet.
+        """
         if not self._is_packed:
             return None
         answer, items = asyncio.get_running_loop().create_future(), _encoded(actor_to_text(actor), str(node_id))
@@ -393,9 +421,12 @@ class Journal:
         return answer
 
     def _release(self, actor: AddressableReference, node_id: NodeId, epoch: int) -> asyncio.Future[Any] | None:
-        """Have an entry give a home back to the directory. Return its end; None: entries cannot do that now.
+        """Tell the directory, in a later entry, that an actor no longer runs on a node.
 
-        A second request for an actor is that of a call, which must not wait for other entries.
+        A second request for the same actor comes from a call that is waiting, so it is sent at once.
+
+        Returns:
+            A future that completes when the entry is decided, or None if entries cannot carry releases now.
         """
         if not self._has_version_5 or self._is_closed:
             return None
@@ -418,7 +449,7 @@ class Journal:
         self._wake()
 
     async def _claim_all(self, actors: Sequence[str]) -> list[int]:
-        """Claim actors for an operator, even held or prepared ones. Return their epochs. Raises OrbitError."""
+        """Claim actors for an operator, even if they are locked or prepared. Return their epochs. Raises OrbitError."""
         size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + PER_ITEM))
         groups = [list(actors[start : start + size]) for start in range(0, len(actors), size)]
         epochs = await asyncio.gather(*(self._ask("claims", _encoded(*group)) for group in groups))
@@ -430,7 +461,7 @@ class Journal:
         return outcome
 
     async def update(self, update: lite.RecordedCallUpdate) -> None:
-        """Note how an attempt to make a scheduled call ended. Raises OrbitError."""
+        """Save how an attempt to make a scheduled call has ended. Raises OrbitError."""
         if update.plan_due_ms and not await self._takes_plans():
             update = replace(update, plan_due_ms=0, plan_ms=0, fired_ms=[])
         await self._ask("updates", [bytes(update)])
@@ -439,7 +470,10 @@ class Journal:
         await asyncio.gather(*(self.update(lite.RecordedCallUpdate(number, due, at_ms=at)) for number in numbers))
 
     async def _takes_plans(self) -> bool:
-        """Return whether an update may have a plan. Earlier releases refuse its fields, except in a packed entry."""
+        """Return whether an update of a scheduled call may carry `plan_due_ms`, `plan_ms` and `fired_ms`.
+
+        Earlier releases refuse these fields, except in a packed entry.
+        """
         if self._may_pack and not self._is_packed:
             self._ask_to_pack()
             await self._has_asked_to_pack.wait()
@@ -514,7 +548,11 @@ class Journal:
             self._sending = None
 
     async def _send(self, entry: _Entry, taken: int) -> None:
-        """Send an entry, and tell its callers how it has ended. taken: how many had come since the entry before."""
+        """Send an entry, and tell its callers how it has ended.
+
+        Args:
+            taken: How many changes and requests had arrived since the previous entry.
+        """
         try:
             with joint("entry", [*chain(*map(_MOMENTS, entry.commits))]):
                 reply = await self._decide(self._write(entry))
@@ -533,7 +571,14 @@ class Journal:
         self._callers = taken + self._arrived
 
     async def _gather(self, took: float) -> None:
-        """Wait until a crowd of callers is back, or a few bring no more changes. took: the last entry."""
+        """Wait briefly for more changes, so that the next entry carries more of them.
+
+        With many callers, wait until as many changes have arrived as there were callers. With few, wait until changes
+        stop arriving.
+
+        Args:
+            took: The seconds that the last entry took, which bound the wait.
+        """
         loop, quiet = asyncio.get_running_loop(), 0
         awaits_crowd = self._callers >= _CROWD and self._arrived < self._callers and self._has_peers()
         deadline = loop.time() + min(took + awaits_crowd * _ROUND_TRIP, _LONGEST_GATHERING)
@@ -552,11 +597,11 @@ class Journal:
                 return
 
     def _has_peers(self) -> bool:
-        """Return whether other members store each entry. Only then does a wait save more than it costs."""
+        """Return whether other members store each entry. Only then does waiting for more changes pay off."""
         return not getattr(self._log, "_is_private", False)
 
     def _take(self) -> _Entry | None:
-        """Return the next entry, with as much pending work as fits; None: all of it waits for the members' versions."""
+        """Fill the next entry with as much pending work as fits. Return None if all work waits for a version check."""
         entry = _Entry(self._room)
         passed: list[Commit] = []  # they stay in the queue, and so do later commits of their actors
         blocked: set[str] = set()
@@ -596,9 +641,10 @@ class Journal:
         return entry.draft.write(self._name, self._number, self._clock(), is_packed=self._is_packed)
 
     def _piece(self, commit: Commit, entry: _Entry) -> bytes | None:
-        """Return what commits the changes in this entry, or None if they must wait. Raises OrbitError.
+        """Return the bytes that commit these changes in this entry, or None if they must wait. Raises OrbitError.
 
-        Of a commit that is too large, the next part goes into the entry. It leaves half of the room to others.
+        If the commit is too large, its next part is added to the entry. A part leaves half of the room to other
+        commits.
         """
         data = commit.encode(self._room, self._is_packed)
         is_whole = len(data) <= self._room or not self._store._needs_parts
@@ -629,13 +675,13 @@ class Journal:
         return None
 
     def _take_questions(self, entry: _Entry) -> None:
-        """Add the questions that fit to an entry."""
+        """Move as many pending claims, aborts and other requests into an entry as fit."""
         waiting = self._questions[: self._limit.items]
         later = self._questions[self._limit.items :]
         self._questions = []
         asked: set[tuple[object, ...]] = set()
         for question in waiting:
-            # Two claims of an actor go into two entries: each life's epoch is its entry's index.
+            # Two claims of an actor go into two entries: each activation's epoch is its entry's index.
             items, key = question.items, (question.kind, *question.items)
             if key not in asked and entry.reserve(sum(map(len, items)) + PER_ITEM * len(items)):
                 asked.add(key)
@@ -646,9 +692,11 @@ class Journal:
         self._questions += later
 
     async def _decide(self, data: bytes) -> lite.RecordsReply:
-        """Propose an entry until the cluster has decided on it.
+        """Propose an entry, with retries, until the cluster has decided on it. Return the reply.
 
-        Raises StateUnknown when it may have taken effect, and any other OrbitError when it has not.
+        Raises:
+            StateUnknown: The entry may have taken effect.
+            OrbitError: Any other error means that the entry has not taken effect.
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + _PATIENCE
@@ -676,7 +724,7 @@ class Journal:
             self._packing.add_done_callback(lambda _: self._has_asked_to_pack.set())
 
     async def _begin_to_pack(self) -> None:
-        """Ask until the log has confirmed each version of packed entries for all members. No commit waits for this."""
+        """Ask the log until all members read each packed version, and switch to it. No commit waits for this."""
         version = FIRST_PACKED
         while version <= self._newest:
             try:
@@ -751,7 +799,7 @@ class Journal:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
         self._sending = self._upgrading = None
-        self._send_releases()  # which gives up all that waits
+        self._send_releases()  # on a closed journal, this fails all pending requests
 
     def _give_up(self) -> None:
         for commit in self._commits:
@@ -766,7 +814,7 @@ def _waiting(items: Iterable[Commit | _Question]) -> list[Any]:
 
 
 def _end(commits: Sequence[Commit], error: OrbitError | None) -> None:
-    """End the commits that are still open, and wake the callers of all in one callback."""
+    """Resolve the commits that are still pending, with `error` or successfully, and wake their callers together."""
     if waiting := _waiting(commits):
         settle(waiting, error)
         waiting[0].get_loop().call_soon(tell, iter(waiting))
@@ -796,7 +844,10 @@ def _encoded(*names: str) -> list[bytes]:
 
 
 def _final(transaction: str) -> str:
-    """Return the id whose abort says that the transaction's abort was final. Nodes of every version keep it."""
+    """Return the auxiliary id that is aborted, too, to record that this transaction's abort was final.
+
+    Nodes of every version keep that record.
+    """
     return f"\0final {hashlib.sha256(transaction.encode(errors='surrogatepass')).hexdigest()}"
 
 

@@ -1,1 +1,1 @@
-"""The records of durable actors in a database that speaks PostgreSQL's protocol. store.py explains it."""
+"""Keeps the records of durable actors in a database that speaks PostgreSQL's protocol. Read store.py first."""

@@ -1,7 +1,7 @@
-"""Where a database is and how to log in: a URL and variables, as libpq reads them.
+"""Parses where a database is and how to log in, from a URL and environment variables, as libpq reads them.
 
-The source is "Connection Strings" in PostgreSQL's manual. Each parameter of libpq is obeyed, has no effect on a node,
-or is refused by its name. So a demand for protection is never dropped.
+The source is "Connection Strings" in PostgreSQL's manual. Each parameter of libpq is either obeyed, or has no effect on
+a node, or is refused with an error that names it. So a demand for protection is never silently dropped.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ _VARIABLES: Final = {
     "scram_server_key": "",
 }
 #: A node has its own limit for silence, speaks UTF-8 and protocol 3.0, and uses neither Kerberos nor OAuth.
-#: Hosts put `supa` and `pgbouncer` into their URLs, for their own statistics and for Prisma.
+#: Providers put `supa` and `pgbouncer` into their URLs, for their own statistics and for Prisma.
 _WITHOUT_EFFECT: Final = re.compile(
     r"keepalives(_idle|_interval|_count)?|tcp_user_timeout|client_encoding|max_protocol_version|supa|pgbouncer"
     r"|ssl(compression|sni|keylogfile)|krbsrvname|gss(lib|delegation)|oauth_(issuer|client_id|client_secret|scope)"
@@ -85,7 +85,8 @@ _CHOICES: Final[Mapping[str, tuple[str, ...]]] = {
     "replication": ("false", "off", "no", "0"),
     **dict.fromkeys(("requirepeer", "service", "scram_client_key", "scram_server_key"), ()),
 }
-#: For each `target_session_attrs`, the servers that an export tries in turn: do they accept writes? A standby may lag.
+#: For each `target_session_attrs`, the kinds of server that an export tries in turn. True is a server that accepts
+#: writes, and False a standby, which may lag.
 _FOR_READING: Final = {
     "any": (True, False),
     "prefer-standby": (False, True),
@@ -98,11 +99,13 @@ _LONGEST_TIMEOUT: Final = 86_400
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Address:
-    """The parameters that a node obeys, by libpq's names. Empty texts and 0: not set.
+    """The parameters of a PostgreSQL connection that a node obeys, under libpq's names. Empty and 0 mean not set.
 
-    hosts: (host, port) pairs; a host that begins with "/" is a Unix socket's folder. hostaddr: for each host, the
-    address to dial instead of its name. require_auth: the ways in which the server may ask for a login. writable: the
-    kinds of server to try, the best first.
+    Attributes:
+        hosts: The (host, port) pairs. A host that begins with "/" is the folder of a Unix socket.
+        hostaddr: For each host, the address to dial instead of its name.
+        require_auth: The authentication methods that the server may ask for.
+        writable: The kinds of server to try, the best first. True is a server that accepts writes, and False a standby.
     """
 
     hosts: tuple[tuple[str, int], ...]
@@ -134,7 +137,14 @@ class Address:
 
     @classmethod
     def parse(cls, url: str, environ: Mapping[str, str], *, only_reads: bool = False) -> Address:
-        """Parse a URL. Raises ValueError, which states the expected form and quotes no value."""
+        """Parse a connection URL. Parameters that it lacks come from the `PG…` variables in `environ`.
+
+        Args:
+            only_reads: Whether the connection only reads. It may then use a standby, and libpq's `host=db` form.
+
+        Raises:
+            ValueError: The URL is invalid. The message states the expected form, and quotes no value.
+        """
         said = {  # the variables may come from a file with CRLF
             name: value for name, variable in _VARIABLES.items() if (value := environ.get(variable, "").rstrip("\r\n"))
         }
@@ -165,7 +175,7 @@ class Address:
 
 
 def _url_of(conninfo: str) -> str:
-    """Return the URL for libpq's other form, `host=db user='a b'`. Any other text stays."""
+    """Convert libpq's keyword form, such as `host=db user='a b'`, to a URL. Return any other text unchanged."""
     pairs, at = [], 0
     while found := _SETTING.match(conninfo, at):
         value, at = re.sub(r"\\(.)", r"\1", found[2] or found[3] or ""), found.end()
@@ -174,7 +184,7 @@ def _url_of(conninfo: str) -> str:
 
 
 def _parameters(url: str) -> dict[str, str]:
-    """Return the parameters that a URL sets, with those before its `?`."""
+    """Return all parameters of a connection URL by libpq's names, including its user, password, host and database."""
     if (match := _URL.fullmatch(url)) is None or "\0" in unquote(url):
         raise ValueError("postgresql://USER@HOST:PORT/DATABASE, with any @, / or ? in a part percent-encoded")
     parts = match.groupdict("")

@@ -2,9 +2,9 @@
 
 Each statement is a transaction of its own. So a node that freezes or is cut off holds no lock for which others wait.
 
-**It stays one connection for the server, too.** A closed socket does not end a session that waits for a synchronous
-standby, nor one whose network has failed. So a running statement is cancelled before its socket is closed. And a new
-session first ends the one before it, and runs nothing while that still exists.
+**The server, too, sees only one session for it.** A closed socket does not end a session that waits for a synchronous
+standby, nor a session whose network has failed. So a running statement is cancelled before its socket is closed. And a
+new session first ends the previous session, and runs nothing while that still exists.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ __all__ = ["Conflict", "Connection", "Run"]
 Run: TypeAlias = Callable[[str], list[Any]]
 
 _CONNECT: Final = 5.0  # seconds
-#: Seconds without an answer from which the database counts as out.
+#: Seconds without an answer after which the database counts as having an outage.
 _STALL: Final = 0.5
 #: Seconds for each step of cancelling a statement, and for a session to end. A lease may be running out meanwhile.
 _PARTING: Final = 0.5
-#: Looks whether the session before has ended, within that time.
+#: How often to check within that time whether the previous session has ended.
 _LOOKS: Final = 10
 #: SQLSTATE of an unknown column: another node has upgraded the schema.
 _OUTDATED: Final = "42703"
@@ -73,14 +73,14 @@ class Conflict(StateUnavailable):
 
 @dataclass(eq=False, repr=False)
 class Connection:
-    """Connects when it is needed, and again after a failure. Call `close` at the end.
+    """A database connection that connects when it is needed, and again after a failure. Call `close` at the end.
 
     Args:
-        schema: replaces `$schema` in statements.
-        check: runs first on each new connection; raises OrbitError if the database must not be used.
-        timeout: seconds of silence after which the connection counts as broken.
-        on_server: learns, in the event loop, which server has run each statement.
-        redial: the pauses between failed attempts to connect.
+        schema: The name that replaces `$schema` in statements.
+        check: Runs first on each new connection. It raises OrbitError if the database must not be used.
+        timeout: Seconds of silence after which the connection counts as broken.
+        on_server: Called in the event loop after each statement, with the server that has run it.
+        redial: The pauses between failed attempts to connect.
     """
 
     address: Address
@@ -100,8 +100,8 @@ class Connection:
         self._driver: Driver | None = None
         self._socket: socket.socket | None = None
         self._start = ""  # of the server that has passed the check
-        self._cancel: Callable[[], bool] = lambda: False  # the statement of `_driver`; returns whether it was heard
-        self._backends: dict[str, Backend] = {}  # the last one on each server
+        self._cancel: Callable[[], bool] = lambda: False  # cancels the statement; returns whether the server heard it
+        self._backends: dict[str, Backend] = {}  # this connection's last session on each server
         self._hosts = list(range(len(self.address.hosts)))  # their positions, the next one to try first
         if self.address.load_balance_hosts == "random":
             random.shuffle(self._hosts)
@@ -113,22 +113,24 @@ class Connection:
 
     @property
     def last_outage(self) -> float:
-        """The last `time.monotonic` at which the connection was failing, or a statement had had no answer for long."""
+        """The last `time.monotonic` at which the connection was failing, or a statement was stalled; -inf if never."""
         now = time.monotonic()
         if self.failure is not None or now - self._busy_since >= _STALL:
             return now
         return self._last_outage
 
     async def run(self, statement: str, /, **values: object) -> list[Any]:
-        """Run a statement, and return its rows. Lists and tuples among the values are arrays.
+        """Run a statement, and return its rows. Lists and tuples among the values are sent as arrays.
 
-        Raises Conflict; StateUnavailable, whose `executed` says whether it may have taken effect; ConfigurationError
-        if the database refuses this node.
+        Raises:
+            Conflict: The statement lost a race with another transaction, and had no effect.
+            StateUnavailable: It failed otherwise. The error's `executed` says whether it may have taken effect.
+            ConfigurationError: The database refuses this node.
         """
         return await self._submit(statement, values, is_optional=False)
 
     async def attempt(self, statement: str, /, **values: object) -> list[Any]:
-        """Like `run`, for work without which the node can serve: the server's refusal does not count as `failure`."""
+        """Run an optional statement, as `run` does. The server's refusal does not mark the connection as failed."""
         return await self._submit(statement, values, is_optional=True)
 
     async def _submit(self, statement: str, values: Mapping[str, object], *, is_optional: bool) -> list[Any]:
@@ -141,7 +143,10 @@ class Connection:
         return rows
 
     def begin_snapshot(self) -> Callable[..., list[Any]]:
-        """Begin a transaction that sees one moment, until `close`. Return a blocking `run`. Raises as that does."""
+        """Begin a read-only transaction that sees one moment until `close`, and return a blocking function to query it.
+
+        Both raise as `run` does.
+        """
         driver = self._connect()
         try:
             driver.begin_snapshot()
@@ -223,7 +228,7 @@ class Connection:
         raise StateUnavailable(f"the database at {self.address} has not ended this node's last session yet")
 
     def _connect(self) -> Driver:
-        """Connect to the first host of the wanted kind: for a node, one that accepts writes."""
+        """Connect to the first host of the wanted kind. For a node, that is a server which accepts writes."""
         if self.failure is not None and (self._is_closed or time.monotonic() < self._next_dial):
             raise type(self.failure)(self.failure.message)
         problems: list[OrbitError] = []
@@ -245,7 +250,10 @@ class Connection:
         raise self.failure
 
     def _log_in(self, position: int) -> Driver:
-        """Log in to a host. Where `sslmode` leaves the choice and the server refuses the first one, try the other."""
+        """Log in to the host at this position in the address.
+
+        If `sslmode` allows connections with and without TLS, and the server refuses the preferred kind, try the other.
+        """
         address = self.address
         if address.hosts[position][0].startswith("/") or address.sslmode == "disable":
             return self._dial(position, None)
@@ -347,7 +355,7 @@ class Connection:
 def _send_cancel(
     request: bytes, family: int, peer: Any, with_tls: Callable[[socket.socket], socket.socket | None] | None
 ) -> bool:
-    """Send a request to cancel a statement. Return whether the server has taken it."""
+    """Ask the server, over a new socket, to cancel a running statement. Return whether it has received the request."""
     with suppress(OSError, Refused), socket.socket(family) as plain:
         plain.settimeout(_PARTING)
         plain.connect(peer)
@@ -360,7 +368,7 @@ def _send_cancel(
 
 
 def _await_end(sock: socket.socket) -> None:
-    """Hang up, and give the server a moment to do the same. Until then the session counts towards its limits."""
+    """Hang up, and wait briefly for the server to do the same. Until then the session counts towards its limits."""
     deadline = time.monotonic() + _PARTING
     with suppress(OSError):
         sock.settimeout(_PARTING)
@@ -375,10 +383,10 @@ def _is_lasting(cause: BaseException, code: str, text: str) -> bool:
         return _POOLER_REFUSES.search(text) is not None
     if isinstance(cause, ssl.SSLError):
         return _TLS_REFUSED.search(getattr(cause, "reason", None) or "") is not None
-    return code.startswith(_WRONG_OPTIONS) or isinstance(cause, Refused | UnicodeError)  # the last: no host's name
+    return code.startswith(_WRONG_OPTIONS) or isinstance(cause, Refused | UnicodeError)  # an invalid host name
 
 
 def _refuses_transport(error: Exception) -> bool:
-    """Return whether the server may take the login with TLS instead of without, or the other way round."""
+    """Return whether a failed login might succeed with TLS instead of without, or the other way round."""
     code, text = server_error(error) or ("", "")
     return code == "28000" or text == "SSL required" or isinstance(error, ssl.SSLError)  # 28000: by pg_hba.conf

@@ -1,4 +1,4 @@
-"""Reads the passwords and certificates that an address names. Each connection does so, so that they can be rotated."""
+"""Reads the passwords and certificates for a database. Each new connection reads them, so they can be rotated."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _USUAL_ROOTS: Final = "~/.postgresql/root.crt"
 
 
 def read_password(address: Address, host: str, port: int) -> bytes:
-    """Return the password for one of the hosts; empty: there is none. Raises OSError, ValueError."""
+    """Return the password for a host, from `password_file`, the address or .pgpass; empty if there is none.
+
+    Raises OSError or ValueError if `password_file` cannot be read.
+    """
     if address.password_file:
         return _read(address.password_file).strip(b"\n")
     if address.password:

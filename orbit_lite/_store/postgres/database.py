@@ -48,7 +48,7 @@ _Found: TypeAlias = dict[Lookup, list[Row]]
 _ATTEMPTS: Final = 30
 #: Seconds for which a node extrapolates the database's clock, which stops during an outage.
 _EXTRAPOLATED: Final = 10.0
-#: Scans after which a statement takes no more callers.
+#: Once a statement has so many scans, no further caller's scans are added to it.
 _MOST_SCANS: Final = 128
 #: A statement for so few keys or groups of scans is not worth the cost of limiting its reply.
 _FEW: Final = 4
@@ -67,12 +67,16 @@ ON CONFLICT (id) DO UPDATE SET span = excluded.span
 
 
 class Database:
-    """timeout: seconds of silence after which a connection counts as broken. Call `close` at the end."""
+    """A node's connections to its cluster's tables, and its estimate of the database's clock. Call `close` at the end.
+
+    Args:
+        timeout: Seconds of silence after which a connection counts as broken.
+    """
 
     def __init__(self, address: Address, cluster_id: str, *, timeout: float = 10.0) -> None:
         #: Identifies these records. Empty until the first connection, unless the node expects a specific id.
         self.identity = ""
-        #: Of the schema. It may be outdated, but then statements about records fail.
+        #: The version of the schema. It may be outdated, but then statements about records fail.
         self.version = 1
         #: Set when another server answers, or the same one after a restart. It may lack changes that were committed.
         self.has_new_server = asyncio.Event()
@@ -82,7 +86,7 @@ class Database:
         self._schema = address.schema or schema_of(cluster_id)
         self.writer, self.reader = self.connect(timeout), self.connect(timeout)
         self._read_ms, self._read_at = 0, 0.0
-        self._batch: tuple[set[Lookup], asyncio.Task[_Found]] | None = None  # it has not begun
+        self._batch: tuple[set[Lookup], asyncio.Task[_Found]] | None = None  # the next read, which has not begun
         self._loading: set[asyncio.Task[_Found]] = set()
         self._turn = asyncio.Lock()
         self._refused_upgrade: tuple[float, OrbitError] | None = None
@@ -96,7 +100,10 @@ class Database:
 
     @contextmanager
     def snapshot(self) -> Iterator[Snapshot]:
-        """Yield the tables as they are now. It needs another connection, so a third snapshot waits. Blocks."""
+        """Yield a read-only view of the tables as they are now. This blocks.
+
+        Each snapshot needs a connection of its own. At most two are open at once, so a third waits.
+        """
         if not self._snapshot_turn.acquire(timeout=_SNAPSHOT_PATIENCE):
             raise StateUnavailable("this node is still busy with other exports or checks: ask another node, or wait")
         try:
@@ -106,9 +113,10 @@ class Database:
             self._snapshot_turn.release()
 
     async def confirm(self) -> None:
-        """Return once the node can write, and the standbys have all that it has read so far. Raises OrbitError.
+        """Wait until the node can write, and the standbys have everything that it has read so far. Raises OrbitError.
 
-        A commit whose wait for the standby was cancelled is visible, and a failover would lose it. A write waits again.
+        A commit whose wait for the standby was cancelled is visible, although a failover would lose it. So this makes a
+        dummy write, which waits for the standby again.
         """
         if self._confirmations % WRITES_PER_ROW == 0:
             self._confirming_row = uuid.uuid4().hex.encode()
@@ -134,7 +142,7 @@ class Database:
         self._fsync = server.fsync
 
     def _check(self, run: Run) -> None:
-        """Create the tables at the first contact. Later, refuse a database that has others or none."""
+        """Check a new connection: create the tables on first contact; later, refuse a database without them."""
         drawn = str(uuid.uuid4())
         for _ in range(_ATTEMPTS):
             version, found = identify(run, self._schema)
@@ -180,15 +188,19 @@ class Database:
 
     @property
     def last_outage(self) -> float:
-        """See `Connection`."""
+        """The last `time.monotonic` at which either connection was failing or stalled; -inf if never."""
         return max(self.reader.last_outage, self.writer.last_outage)
 
     async def read_clock(self, columns: str = "1", renewals: Sequence[Write] = (), **values: object) -> list[Any]:
-        """Set `now_ms`, keep the clock running, and return these columns of the table `store`. Raises OrbitError.
+        """Read the database's clock into `now_ms`, and advance it if that is due. Raises OrbitError.
 
         Args:
-            renewals: writes that the same statement makes. A crash may lose them, so they wait for no disk or standby.
-            values: for the columns.
+            columns: SQL for further columns to select from the table `store`.
+            renewals: Writes that the same statement makes. They wait for no disk or standby, so a crash may lose them.
+            values: The values of the parameters in `columns`.
+
+        Returns:
+            The values of `columns`.
         """
         query = f"SELECT {NOW_MS}, {IS_TICK_DUE}, version, {columns} FROM $schema.store"
         if renewals:
@@ -205,7 +217,10 @@ class Database:
         return list(answers)
 
     async def load(self, lookups: Collection[Lookup]) -> _Found:
-        """Return rows as they are at some time after the call. Concurrent callers share queries. Raises OrbitError."""
+        """Return the rows for each lookup, as they are at some time after the call. Raises OrbitError.
+
+        Concurrent callers share queries.
+        """
         if self._batch is None:
             wanted = set[Lookup]()
             task = create_task(self._load(wanted), name="read records", context=contextvars.Context())
@@ -242,7 +257,7 @@ class Database:
             return found
 
     async def _calls(self, query: str, at_ms: int, number: int, limit: int) -> list[Row]:
-        """Return the rows for one of CALL_PAGES."""
+        """Return up to `limit` scheduled calls after a time and a number, by one of the queries in CALL_PAGES."""
         calls: list[Row] = []
         statement = limited(query, "at_ms, id", "body")
         while True:
@@ -253,7 +268,7 @@ class Database:
             number, *_, at_ms, _actor, _body = rows[-1]
 
     async def _get(self, query: str, keys: list[Any], found: _Found) -> None:
-        """Add the rows of each key."""
+        """Run a query for these keys, and add each key's rows to `found`."""
         while keys:
             rows, is_cut = await self._read(query, {"keys": keys}, len(keys), LARGE_COLUMNS.get(query))
             for key, *row in rows:
@@ -261,7 +276,7 @@ class Database:
             keys = [key for key in keys if key > rows[-1][0]] if is_cut else []
 
     async def _scan(self, groups: list[tuple[Scan, ...]], found: _Found) -> None:
-        """Add the hits of each group of scans. A statement makes whole groups."""
+        """Run groups of scans, and add their hits to `found`. One statement runs all scans of a group."""
         while groups:
             taken = []
             scans = 0
@@ -278,7 +293,12 @@ class Database:
                 found[SCANS, group] = list(hits)
 
     async def _read(self, query: str, values: Mapping[str, object], count: int, large: str | None) -> Reply:
-        """Run a query for `count` values of its first column, `wanted`. large: see `limited`."""
+        """Run a query, and limit the size of its reply unless it asks for little.
+
+        Args:
+            count: How many keys or groups of scans the query asks for. Its first column, `wanted`, tells them apart.
+            large: The column whose bytes count towards the limit, or None for no limit.
+        """
         if large is None or count <= _FEW:
             return Reply(await self.reader.run(query, **values), is_cut=False)
         return reply_of(await self.reader.run(limited(query, "wanted", large), **values))

@@ -29,7 +29,7 @@ _TLS_REQUEST: Final = (8).to_bytes(4) + (80877103).to_bytes(4)
 _CANCEL_CODE: Final = (80877102).to_bytes(4)
 #: Each server gets the settings that it knows.
 _SETTINGS: Final = {
-    # A commit waits for the disk and for synchronous standbys. If that wait is cancelled, only a warning tells.
+    # A commit waits for the disk and for synchronous standbys. Only a warning reports that this wait was cancelled.
     "synchronous_commit": "CASE current_setting('synchronous_commit') WHEN 'remote_apply' THEN 'remote_apply'"
     " ELSE 'on' END",
     "client_min_messages": "'warning'",
@@ -62,9 +62,11 @@ AND usename = session_user AND application_name = current_setting('application_n
 
 
 class Server(NamedTuple):
-    """The server that ran a statement.
+    """Identifies the server that ran a statement.
 
-    start: differs after a restart, a failover or a promotion. fsync: its setting of that name; empty: it has none.
+    Attributes:
+        start: A text that changes with each restart, failover or promotion.
+        fsync: The server's setting `fsync`; empty if it has no such setting.
     """
 
     start: str
@@ -72,7 +74,12 @@ class Server(NamedTuple):
 
 
 class Backend(NamedTuple):
-    """The server's process for one session. server: see `Server.start`. seen: when it ran, by the server's clock."""
+    """The server process of one session.
+
+    Attributes:
+        server: The `Server.start` of its server.
+        seen: A time at which the process was running, by the server's clock.
+    """
 
     server: str
     pid: int
@@ -80,7 +87,10 @@ class Backend(NamedTuple):
 
 
 def start_tls(sock: socket.socket, context: ssl.SSLContext, host: str, *, is_direct: bool) -> ssl.SSLSocket | None:
-    """Return the socket with TLS, or None if the server has none. Raises OSError or Refused."""
+    """Negotiate TLS with a PostgreSQL server, and return the wrapped socket, or None if the server has no TLS.
+
+    Raises OSError or Refused.
+    """
     if not is_direct:
         sock.sendall(_TLS_REQUEST)
         answer = sock.recv(1)
@@ -101,7 +111,11 @@ def server_error(error: Exception) -> tuple[str, str] | None:
 
 
 class _Statement:
-    """SQL with `:name` for its values. is_prepared: the server has it under `name`, as far as this side knows."""
+    """A SQL statement with `:name` for its parameters.
+
+    Attributes:
+        is_prepared: Whether the server has prepared it under `name`, as far as the client knows.
+    """
 
     def __init__(self, text: str) -> None:
         sql, self.order = native.to_statement(text)
@@ -112,9 +126,10 @@ class _Statement:
 
 
 class Driver(native.Connection):  # type: ignore[misc]  # it has no types
-    """Logs in over a socket that has TLS already, or will have none. Call `survey` next, and `close` at the end.
+    """A PostgreSQL session over a connected socket, on which TLS is already set up if it is to be used.
 
-    Its methods raise Refused, or anything that pg8000 raises.
+    The constructor logs in. Call `survey` next, and `close` at the end. The methods raise Refused, or anything that
+    pg8000 raises.
     """
 
     _sock: Any = None
@@ -147,7 +162,11 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
             self._send(_message(b"p", answer))
 
     def survey(self, statement_timeout: float) -> bool:
-        """Choose the settings that suit this server. Return whether it accepts writes. statement_timeout: seconds."""
+        """Ask the server for its settings, choose ours to suit it, and return whether the server accepts writes.
+
+        Args:
+            statement_timeout: Seconds after which the server is to cancel a statement.
+        """
         context = core.Context(_SURVEY)
         self._exchange(_message(b"Q", _SURVEY.encode(), b"\0"), context)
         known = dict(context.rows)
@@ -163,13 +182,13 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         return bool(known["transaction_read_only"] == "off")
 
     def backend(self) -> Backend | None:
-        """Return the process that serves this session alone. Behind a pooler there is none: it makes up a pid."""
+        """Return the server process of this session, or None behind a pooler, which only makes up a pid."""
         server, [(pid, seen)] = self.transact(_BACKEND, {})
         is_own = server.start and pid == int.from_bytes((self._backend_key_data or b"")[:4])
         return Backend(server.start, pid, seen) if is_own else None
 
     def terminate(self, backend: Backend) -> bool:
-        """Ask the server to end an earlier session. Return whether that still existed, as far as this role may know."""
+        """Ask the server to end an earlier session. Return whether it still existed, as far as our role can see."""
         try:
             return bool(self.transact(_TERMINATE, {"pid": backend.pid, "seen": backend.seen})[1])
         except native.DatabaseError:
@@ -186,9 +205,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         self._opening = self._opening[-1:]
 
     def transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
-        """Run a statement as a transaction. Return the server and the rows. Lists and tuples are sent as arrays.
+        """Run a statement as a transaction, and return the server that ran it and the rows.
 
-        Statements without values and rows may precede it, each followed by a semicolon and a new line.
+        Lists and tuples are sent as arrays. `text` may begin with further statements that have neither parameters nor
+        rows, each followed by a semicolon and a newline.
         """
         try:
             return self._transact(text, values)
@@ -252,7 +272,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         self._sock.flush()
 
     def close(self) -> None:
-        """Close the socket's file, too. Else PyPy keeps a descriptor of each failed login until it collects garbage."""
+        """Close the session and the socket's file object.
+
+        Otherwise PyPy keeps a descriptor of each failed login until it collects garbage.
+        """
         if (file := self._sock) is None:
             return
         # The connection may have broken. PyPy's `ssl` reports a write to a socket that is shut down as RuntimeError.
@@ -277,7 +300,7 @@ _DESCRIBE, _EXECUTE, _SYNC = _message(b"D", b"P\0"), _message(b"E", bytes(5)), _
 
 
 def _array(values: Iterable[int | bytes | None]) -> str:
-    """Return the text of an array. The driver would look at each character to find what needs quotes."""
+    """Return PostgreSQL's literal for an array. pg8000 would be slower: it inspects each character for quoting."""
     items = [
         '"\\\\x' + one.hex() + '"' if isinstance(one, bytes) else "NULL" if one is None else str(one) for one in values
     ]

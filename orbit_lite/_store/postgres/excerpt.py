@@ -1,13 +1,13 @@
-"""The few rows of the database that one entry or one query needs, as `Tables` for the rules in _store/rules.py.
+"""Lets the rules in _store/rules.py, which do no I/O, run on PostgreSQL: an excerpt has the few rows that they need.
 
-An excerpt does no I/O. It treats a row that it lacks as absent, and notes it in `missing`. The store loads those rows
-and runs the rules again, until nothing is missing. So only the rules know which rows matter.
+An excerpt does no I/O either. It treats a row that it lacks as absent, and notes that row in `missing`. The store loads
+the missing rows and runs the rules again, until nothing is missing. So only the rules know which rows matter.
 
-An actor's rows and index entries change only together with its record, whose check covers them.
+An actor's rows and index entries change only together with its record, so the check of the record covers them.
 
-**Unique keys.** Nothing can check that no entry has appeared. So a node first reads the key's guard, a row of its own,
-then the key's holders, and writes the guard if it takes the key. Of two nodes that do so at once, one finds the guard
-changed, and decides again.
+**Unique keys.** A statement cannot check that no index entry has appeared since a read. So each unique key has a
+*guard*, a row of its own. A node first reads the guard, then the actors that have the key, and writes the guard if it
+takes the key. If two nodes do so at once, one of them finds the guard changed, and decides again.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ Lookup: TypeAlias = tuple[str, Any]
 #: Table, id and row; None: the row is deleted.
 _Changed: TypeAlias = tuple[Table, Any, Row | None]
 
-#: In place of a query: the lookup has a tuple of `Scan`, which see one moment. Its rows are the hits of each.
+#: Stands in for the query of a lookup that has a tuple of `Scan`, which see one moment. Its rows are each scan's hits.
 SCANS: Final = "scans"
 _BY_ID: Final = {
     **{table: table.select() for table in (TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
@@ -78,7 +78,7 @@ _CALLS_OF, _CALL_NAMED = CALLS.select("actor_id"), CALLS.select("name_id")
 _MAY_LACK: Final = {_CALL_NAMED: CALLS_BY_NAME, _BY_ID[ANSWERS]: ANSWERS, _BY_ID[REPEATED]: REPEATED}
 _RECOVERIES_OF: Final = f"{_CALLS_OF} AND {IS_RECOVERY}"
 #: The queries for `:keys` whose rows may come in several replies, each with the column that may be large.
-#: That for transactions is not among them: `Journal.begin` must see two of their rows at one moment.
+#: The query for transactions is not among them: `Journal.begin` must see two of its rows at one moment.
 LARGE_COLUMNS: Final = {
     **{_BY_ID[table]: "state" for table in RECORDS.values()},
     **dict.fromkeys((_BY_ID[CALLS], _CALLS_OF, _CALL_NAMED), "body"),
@@ -120,12 +120,18 @@ def _is_recovery(call: lite.RecordedCall) -> bool:
 
 
 def is_upkeep(method: str, arguments: str) -> bool:
-    """Return whether a scheduled call is one of UPKEEP."""
+    """Return whether a run or a queue has scheduled this call for its own upkeep, such as a recovery or an expiry."""
     return method == WORKFLOW and arguments.startswith(UPKEEP)
 
 
 def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, int]) -> Iterator[_Changed]:
-    """Yield all that has changed, except for records and index entries. call_entries: of the calls with an owner."""
+    """Yield (table, id, row) for each change except those of records and index entries. A row of None is deleted.
+
+    Args:
+        index: The index of the entry that makes the changes.
+        span: The span of time by which the results will expire.
+        call_entries: The column `entry` for each scheduled call that has an owner, by the call's number.
+    """
     for (call, actor), (_, _, result) in recent.results.items():
         table, key = _place_of_result(call, actor)
         yield table, key, (key, index, span, None if result is None else result.encode())
@@ -148,7 +154,7 @@ def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, in
 
 
 def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[bytes]) -> Iterator[tuple[str, int]]:
-    """Yield actor and epoch of the activations that have given a refused transaction a version that is not stored."""
+    """Yield (actor, epoch) for each activation whose version differs from the stored one in a refused transaction."""
 
     def differs(change: Change) -> bool:
         # A step's receipt holds no lock, and tries again.
@@ -169,7 +175,7 @@ def _written(writes: Writes, table: Table) -> Iterator[Row]:
 
 
 def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
-    """Return how to replace a checked row, without sending back a large value that stays the same."""
+    """Return the verb and the row that update a checked row, without sending back a large value that is unchanged."""
     if isinstance(stored, RecordRow) and isinstance(row, RecordRow):
         if row.version == stored.version and row.state == stored.state:
             return "amend", row
@@ -182,9 +188,10 @@ def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
 
 
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
-    """Return the record on which a change probably builds, or None if it has to be read.
+    """Guess the record on which a change builds, or return None if the record has to be read.
 
-    Rows are counted before the statement. So one with spaces must have been seen: its commit may be under way.
+    Rows are counted before the statement runs. So a record with spaces is guessed only if this node has seen exactly
+    that version, whose commit may otherwise still be under way.
     """
     if not change.read or (seen.is_plain(change.stored_actor) and not change.stored_keys and not change.spaces):
         return _PLAIN_RECORD
@@ -193,7 +200,7 @@ def _expected(change: Change, seen: SeenRecords) -> Seen | None:
 
 
 class _Indexes(IndexEntries):
-    """Adds the actors that the database has to those that the entry has changed."""
+    """Index look-ups that combine the actors in the database with the actors that the entry has changed."""
 
     def __init__(self, state: RecordsState, excerpt: Excerpt) -> None:
         super().__init__(state)
@@ -210,7 +217,13 @@ class _Indexes(IndexEntries):
 
 
 class Excerpt:
-    """now_ms: the database's clock. version: that of its schema. presence: that of the node."""
+    """The few rows of the database that one entry or query needs, presented as `Tables` to the rules.
+
+    Args:
+        now_ms: The database's clock.
+        version: The version of the schema.
+        presence: What this node knows about the other nodes that use the schema.
+    """
 
     def __init__(self, now_ms: int, version: int, presence: Presence) -> None:
         self._presence = presence
@@ -221,7 +234,7 @@ class Excerpt:
         self.missing: set[Lookup] = set()
         #: Actors and epochs of the activations whose version `apply` has refused to a transaction.
         self.stale: set[tuple[str, int]] = set()
-        #: Whether it has given the result of a committed call or transaction; see `Database.confirm`.
+        #: Whether the excerpt has returned the result of a committed call or transaction; see `Database.confirm`.
         self.shows_commit = False
         self._records = RECORDS[version]
         self._guards: set[bytes] = set()
@@ -230,12 +243,15 @@ class Excerpt:
         self._is_presuming = False
         #: The ids of the records that were not loaded. Their rows have only the columns that the statement checks.
         self._presumed: set[bytes] = set()
-        #: The records after the entry, and the lives that its claims have begun.
+        #: The records after the entry, and the activations that its claims have begun.
         self.applied: RecordsState
         self.lives: dict[str, Life | None] = {}
 
     def state(self) -> RecordsState:
-        """Return the records, to answer a query. They work while the caller keeps them and this excerpt."""
+        """Return a `RecordsState` that reads from this excerpt, and clear `missing`.
+
+        Its parts refer to it and to the excerpt only weakly, so the caller must keep both.
+        """
         self.missing = set()
         head = Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST)
         # Each statement makes a state. With strong references back, their garbage would make the collector pause long.
@@ -287,9 +303,13 @@ class Excerpt:
                 self.found[_CALL_NAMED, key] = ()
 
     def apply(self, entry: Entry, last_number: int) -> tuple[bytes, Writes | None]:
-        """Return the reply to an entry, and the writes that apply it; None: it was applied before.
+        """Run the rules on an entry. The outcome is valid only if no rows are `missing` afterwards.
 
-        Both are valid only if nothing is `missing`. last_number: scheduled calls get the numbers after it.
+        Args:
+            last_number: New scheduled calls get the numbers after this number.
+
+        Returns:
+            The entry's reply, and the writes that apply the entry. The writes are None if it was applied before.
         """
         state, self._is_deciding = self.state(), True
         state.head.last_number, state.indexes = last_number, _Indexes(proxy(state), proxy(self))
@@ -334,7 +354,7 @@ class Excerpt:
         return reply, {step: sorted(rows, key=itemgetter(0)) for step, rows in writes.items()}
 
     def _ask_for_whole_commits(self, entry: Entry) -> None:
-        """Ask for all records of each commit that lacks one. The rules stop at the first, and would ask one by one."""
+        """Mark all records of a commit as missing if any is. The rules stop at the first, and would ask one by one."""
         for commit in entry.commits:
             lookups = {(_BY_ID[self._records], key_of(change.stored_actor)) for change in commit.changes}
             if not self.missing.isdisjoint(lookups):
@@ -372,7 +392,7 @@ class Excerpt:
             yield TRANSACTIONS, guard, (guard, index, span, None)
 
     def note_written(self, writes: Writes, seen: SeenRecords) -> None:
-        """Keep the records that a committed entry has loaded or written, and its calls of UPKEEP."""
+        """Cache in `seen` the records that a committed entry has loaded or written, and its upkeep calls."""
         before = {row.id: row for row in cast("list[RecordRow]", writes.get(("check", self._records), []))}
         after = {row.id: row for row in cast("Iterator[RecordRow]", _written(writes, self._records))}
         for key, record in (before | after).items():
@@ -391,7 +411,12 @@ class Excerpt:
                 seen.note_call(row[_NAME_ID], row)
 
     def _known_rows(self, actor: str, earlier: Seen | None, before: RecordRow) -> dict[bytes, bool]:
-        """Return `Seen.has_row` after the entry. earlier: what was seen. before: the record that the entry found."""
+        """Return which of an actor's rows are known to exist or not after the entry, for `Seen.has_row`.
+
+        Args:
+            earlier: What this node had cached of the actor.
+            before: The record that the entry found.
+        """
         is_current = earlier is not None and (earlier.epoch, earlier.version) == (before.epoch, before.version)
         known = dict(earlier.has_row) if earlier is not None and is_current else {}
         recent = self.applied.recent
@@ -406,7 +431,7 @@ class Excerpt:
     # ------------------------------------------------------------ the owners of calls; see `presence`
 
     def _call_entries(self, recent: Recent, before: Mapping[int, Row]) -> dict[int, int]:
-        """Return the `entry` of each call that is written, by its number."""
+        """Return, by number, the column `entry` for each scheduled call that is written. It encodes the owner."""
         by_name = {row[_NAME_ID]: row[1] for row in before.values()}
         entries = {}
         for number, stored in recent.calls.items():
@@ -420,7 +445,7 @@ class Excerpt:
         return entries
 
     def _executing_stranger(self, entry: int) -> int:
-        """Return the number of the living stranger whose recovery a call is, or 0."""
+        """Return the number of the live node of another cluster that owns a recovery call with this `entry`, or 0."""
         executor = executor_of(entry)
         if not executor or executor in self._presence.members:
             return 0
@@ -428,7 +453,7 @@ class Excerpt:
         return executor if row is not None and row[1] > self._presence.alive_ms else 0
 
     def runs_of_strangers(self, actor: str) -> list[str]:
-        """Return the ids of the actor's runs that strangers execute."""
+        """Return the ids of the actor's runs that nodes of other clusters are executing."""
         self.missing = set()
         recoveries = [row for row in self._rows(_RECOVERIES_OF, key_of(actor)) if self._executing_stranger(row[1])]
         return [json.loads(_stored_call(row)[1].arguments)[1] for row in recoveries]
@@ -436,7 +461,10 @@ class Excerpt:
     # ------------------------------------------------------------ unique keys
 
     def holders(self, index: str, key: bytes) -> list[str]:
-        """Return stored actors that have or reserve a key: all, or more than the entry changes."""
+        """Return the stored actors that have or reserve a unique key, after reading the key's guard.
+
+        The list may be cut, but then it has more actors than the entry changes.
+        """
         index = index.removeprefix(reservations_of(""))
         self._guards.add(guard := guard_of(index, key))
         self._row(TRANSACTIONS, guard)
@@ -445,7 +473,10 @@ class Excerpt:
         return self._actors(scan_of_key(index, key), scan_of_key(reservations_of(index), key))
 
     def lacking(self, prefix: str, names: Collection[str]) -> list[str]:
-        """Return stored actors of a type that lack one of these indexes: all, or more than the entry changes."""
+        """Return the stored actors of a type that lack any of these indexes.
+
+        The list may be cut, but then it has more actors than the entry changes.
+        """
         return self._actors(scan_of_actors(ScanActors(prefix[:-1], list(names), with_records=False)))
 
     def _actors(self, *scans: Scan) -> list[str]:
@@ -525,11 +556,14 @@ class Excerpt:
         return (self._record_row(actor) or _NO_RECORD).keys
 
     def scan_index(self, *_: object) -> Iterator[object]:
-        """Return nothing: `_Indexes` adds what is stored."""
+        """Return no entries, because `_Indexes` looks up the stored entries itself."""
         return iter(())
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
-        """Long names with the same beginning lie in the order of their digests, so read all of them or none."""
+        """Return at most `limit` actors with a state from `start` up to `end`, sorted.
+
+        Long names with the same beginning are stored in the order of their digests, so this reads all of them or none.
+        """
         low, high, found = key_of(start)[:PLAIN], key_of(end)[:PLAIN] + b"\xff", list[str]()
         while rows := self._rows(_NAMES.format(SAVED[self.version]), (low, high, limit + 1)):
             found += [name for (actor,) in rows if start <= (name := actor.decode()) < end]

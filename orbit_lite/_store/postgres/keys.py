@@ -1,6 +1,6 @@
-"""The ids of rows in the database. Each table has one index, on its id, so no plan can choose a wrong one.
+"""Builds the ids of rows in the database. Each table has one index, on its id, so no plan can choose a wrong index.
 
-Ids order as bytes, and stay below the 2,704 bytes that an index takes.
+Ids sort as bytes, and stay below the 2,704 bytes that PostgreSQL allows in an index entry.
 """
 
 from __future__ import annotations
@@ -20,32 +20,35 @@ DIGEST: Final = 16
 
 @lru_cache(1024)
 def digest(name: str) -> bytes:
-    """Return what stands for the name of an index, or for a signature."""
+    """Return the 16-byte hash that stands for the name of an index, or for a signature, in ids."""
     return hashlib.sha256(name.encode(errors="surrogatepass")).digest()[:DIGEST]
 
 
 def past(prefix: bytes) -> bytes:
-    """Return the first id after all that begin with a digest, or with the id of a space."""
+    """Return the exclusive end of the range of ids that begin with this digest, or with this id of a space."""
     return (int.from_bytes(prefix) + 1).to_bytes(DIGEST)
 
 
 def position(index: str, key: bytes) -> bytes:
-    """Return what precedes the actor in the ids of the entries with this key.
+    """Return the prefix of the ids of an index's entries with this key. The actor's id follows the prefix.
 
-    The key comes in groups of eight bytes, each followed by how many of them count. So keys keep their order, none is
-    the start of another, and the longest grows by an eighth. Escaping zeros could double it.
+    The key is written in groups of eight bytes, each followed by how many of them count. So keys keep their order, no
+    key is a prefix of another, and the longest grows by an eighth. Escaping zeros could double its size.
     """
     groups = (key[at : at + 8] for at in range(0, len(key) + 1, 8))
     return digest(index) + b"".join([group.ljust(8, b"\0") + bytes([len(group)]) for group in groups])
 
 
 def digests(names: Iterable[str]) -> bytes:
-    """Return a set of indexes in the form that SQL can search."""
+    """Return the concatenated digests of these index names, in which SQL can search for one index."""
     return b"".join(map(digest, names))
 
 
 def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
-    """See `entries_of`. Only an actor without any keys has the empty signature, so its record can confirm that."""
+    """Return an actor's index entries as PostgreSQL stores them, each as (stored name of the index, key).
+
+    Unlike in `entries_of`, only an actor without any keys has the empty signature, so its record can confirm that.
+    """
     entries = entries_of(actor, packed)
     if packed and (empty := (signatures_of(actor), b"")) in entries:  # all its keys are reserved
         entries ^= {empty, (empty[0], b'[""]')}
@@ -70,5 +73,8 @@ def all_entry_rows(actor: str, packed: bytes) -> list[tuple[bytes, bytes, bytes]
 
 
 def guard_of(index: str, key: bytes) -> bytes:
-    """Return the id of the guard of a unique key, which no text has. Its reservation has the same one."""
+    """Return the id of the row by which nodes that race for a unique key detect each other (the key's guard).
+
+    No text has such an id. A reservation of the key has the same guard.
+    """
     return b"\xff" + hashlib.sha256(digest(index.removeprefix(reservations_of(""))) + key).digest()

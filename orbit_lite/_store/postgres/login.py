@@ -36,14 +36,16 @@ _PROHIBITED: Final = (
 
 
 class Refused(Exception):
-    """The server and the URL do not fit together, and waiting will not change that."""
+    """The server is incompatible with the settings in the URL, so retrying will not help."""
 
 
 class Login:
-    """One login.
+    """Computes the client's answers during one login to a PostgreSQL server.
 
-    password: empty if there is none. certificate: the server's, in DER; None without TLS. nonce: random printable ASCII
-    without commas.
+    Args:
+        password: The password; empty if there is none.
+        certificate: The server's certificate in DER, or None without TLS.
+        nonce: Random printable ASCII without commas, for SCRAM.
     """
 
     def __init__(self, address: Address, password: bytes, certificate: bytes | None, nonce: bytes) -> None:
@@ -56,7 +58,7 @@ class Login:
         self._exchange: Generator[bytes, tuple[int, bytes], None] | None = None
 
     def answer(self, request: bytes) -> bytes:
-        """Return the answer to a message `Authentication…`; empty: it needs none. Raises Refused."""
+        """Return the answer to the server's `Authentication…` message; empty if it needs none. Raises Refused."""
         kind, data = int.from_bytes(request[:4]), request[4:]
         try:
             if self._exchange is not None:
@@ -113,7 +115,7 @@ class Login:
 
 
 def raw(text: str) -> bytes:
-    """Return the bytes that a part of a URL, or a variable, stands for. They need not be UTF-8."""
+    """Encode a part of a URL or an environment variable to its original bytes, which need not be valid UTF-8."""
     return text.encode(errors="surrogateescape")
 
 

@@ -1,9 +1,9 @@
-"""Opens a database for use, and first moves the records of a Raft log into it.
+"""Opens a database for use, after moving the records of a Raft log into it if there are any.
 
-1. The Raft group reserves the new store, so that nobody uses it while it is incomplete.
-2. An entry seals the records in the log: it names the store, and they never change again.
-3. Members copy the sealed records. All have the same ones, so any of them can finish what another has begun.
-4. The first to finish opens the store. From then on it refuses copies, which could bring deleted rows back.
+1. The Raft group reserves the new store, so that nobody uses the store while it is incomplete.
+2. An entry seals the records in the log: it names the new store, and the records never change again.
+3. Members copy the sealed records. All members have the same records, so each can finish what another has begun.
+4. The first member to finish opens the store. From then on it refuses copies, which could bring deleted rows back.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ __all__ = ["move_records", "open_store"]
 
 _log = logging.getLogger("orbit_lite.records")
 
-#: Columns of the records that come after the rest of them.
+#: Columns of the records that are copied later than the other columns.
 _SPACES: Final = Table("records", {"id": "BYTEA", "spaces": "BYTEA"})
 _KEYS: Final = Table("records", {"id": "BYTEA", "keys": "BYTEA"})
 
@@ -43,9 +43,15 @@ async def open_store(database: Database, importer: str = "") -> None:
 
 
 async def move_records(database: Database, log: Log, machine: RecordsMachine, group: str) -> None:
-    """Move the machine's records, unless that is done, and open the store. Call it again after any other failure.
+    """Move the records from the Raft log to the database, unless that is done, and open the store there.
 
-    group: the id of the Raft group. Raises ConfigurationError if the records cannot be in this database.
+    After any failure other than ConfigurationError, call it again.
+
+    Args:
+        group: The id of the Raft group.
+
+    Raises:
+        ConfigurationError: The records cannot be in this database.
     """
     await database.read_clock()
     if machine.state.head.moved_to in ("", database.identity):
@@ -85,7 +91,10 @@ async def _copy(database: Database, machine: RecordsMachine) -> None:
 
 
 def _rows(recent: Recent, database: Database) -> Iterator[tuple[Table, Row]]:
-    """Yield the rows for a batch of an export. `Upkeep` lists the actors without index keys later."""
+    """Yield (table, row) for one batch of exported records.
+
+    Actors without index keys get no index entry here: `Upkeep` adds those later.
+    """
     span = database.now_ms // SPAN_MS  # the log has a different clock, so retention restarts
     for actor, answers in recent.repeated.items():
         recent.repeated[actor] = [(span, call, result) for _, call, result in answers]

@@ -1,15 +1,16 @@
-"""Which nodes use a schema, and whose scheduled calls a node may make.
+"""Keeps nodes of different clusters that share a schema from taking each other's scheduled calls and runs.
 
-Nodes that share only a schema are *strangers*: neither is a member of the other's cluster. Each would take the other's
-running runs for lost. So every node renews a row that says that it lives, and every scheduled call names its *owner*,
-the node that has written it last. Only the owner's cluster makes a call. Calls whose owner has gone are lost work,
-which falls to the cluster of the oldest node.
+Nodes that share only a schema are *strangers*: neither is a member of the other's cluster. Each would consider the
+other's running runs lost. So every node renews a row that shows that it is alive, and every scheduled call names its
+*owner*, the node that has written it last. Only the owner's cluster makes a call. If the owner has disappeared, the
+cluster of the oldest node takes its calls over.
 
-The recovery of a run also tells who executes the run. A stranger that replaces it leaves it to its owner.
+A run's recovery (the scheduled call that restarts a lost run) also tells which node executes the run. A stranger that
+replaces the recovery keeps its owner.
 
-None of this needs a table or a column of its own, so it needs no privilege, and earlier releases pass over it. A node's
-row lies among the `journals`, and expires as they do. A call's owner is in its `entry`, which only has to change with
-each write.
+None of this needs a table or a column of its own, so it needs no privilege, and earlier releases ignore it. A node's
+row is in the table `journals`, and expires as the other rows there do. A call's owner is encoded in its column `entry`,
+which otherwise only has to change with each write.
 """
 
 from __future__ import annotations
@@ -31,13 +32,13 @@ _log = logging.getLogger("orbit_lite.records")
 
 #: Milliseconds after its last renewal at which a node counts as gone.
 _LIFETIME_MS: Final = 5_000
-#: Seconds between two looks from which the database may have kept the others from their renewals, too.
+#: A gap of so many seconds between two polls suggests an outage, which may have kept other nodes from renewing, too.
 _MAX_GAP: Final = 2.5
-#: Milliseconds by which a node is judged late at most, after such a gap. An outage moves the clock by half of it.
+#: The most milliseconds of grace that other nodes get after such a gap. An outage moves the clock by half of that.
 _MAX_GRACE_MS: Final = 60_000
 #: Milliseconds for which a recovery without an owner is left to the earlier release that has written it.
 _HEAD_START_MS: Final = 3_000
-#: An `entry` tells so many writes of one call apart.
+#: How many successive writes of one call its `entry` can tell apart.
 _REVISIONS: Final = 1 << 20
 #: Begins the ids of the nodes' rows. No text has its first byte.
 _PREFIX: Final = b"\xffnode "
@@ -78,12 +79,12 @@ LEAVE: Final = "DELETE FROM $schema.journals WHERE id = :row_id"
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """What a node tells the other users of its schema.
+    """What a node tells the other nodes that use its schema.
 
     Attributes:
-        name: its id and its address.
-        group: the id of its Raft group; empty: it has none.
-        schedules: the workflows that it starts by a schedule.
+        name: Its id and its address.
+        group: The id of its Raft group; empty if it has none.
+        schedules: The workflows that it starts by a schedule.
     """
 
     name: str
@@ -93,7 +94,13 @@ class Profile:
 
 
 class _Node(NamedTuple):
-    """A node's row. since_ms: its first renewal, by the database's clock. renewals: how many it has made."""
+    """The row by which a node shows that it uses the schema.
+
+    Attributes:
+        since_ms: The time of its first renewal, by the database's clock.
+        number: The random number that identifies the node.
+        renewals: How often it has renewed the row.
+    """
 
     since_ms: int
     number: int
@@ -110,24 +117,33 @@ class _Node(NamedTuple):
 
 
 def row_id(number: int) -> bytes:
-    """Return the id of a node's row among the journals."""
+    """Return the id of the row in the table `journals` by which the node with this number shows that it is alive."""
     return _PREFIX + str(number).encode()
 
 
 def executor_of(entry: int) -> int:
-    """Return the number of a call's owner if the call is a recovery, and else 0."""
+    """Decode a scheduled call's column `entry`: return its owner's number if the call is a run's recovery, else 0."""
     line = max(-entry, 0) // _REVISIONS
     return line // 2 if line % 2 else 0
 
 
 def next_entry(earlier: int, owner: int, *, is_recovery: bool) -> int:
-    """Return the `entry` of a call that is written. earlier: the one that it has now, or 0."""
+    """Encode a scheduled call's owner, kind and next revision as the new value of its column `entry`.
+
+    Args:
+        earlier: The present value of the column, or 0 for a new call.
+        owner: The number of the node that owns the call.
+    """
     line = 2 * owner + is_recovery
     return -(line * _REVISIONS + (abs(earlier) + 1) % _REVISIONS)
 
 
 class Presence:
-    """One node's row, and what it knows of the others. It does no I/O. place: the schema, for the log."""
+    """Tracks which nodes use the schema, and builds the writes that announce this node. It does no I/O.
+
+    Args:
+        place: A description of the schema, for log messages.
+    """
 
     def __init__(self, place: str) -> None:
         self.number = 1 + secrets.randbelow(1 << 40)
@@ -148,7 +164,7 @@ class Presence:
 
     @property
     def has_strangers(self) -> bool:
-        """Whether a stranger lived at the last look."""
+        """Whether a node of another cluster was using the schema at the last poll."""
         return bool(self._strangers)
 
     @property
@@ -157,7 +173,7 @@ class Presence:
         return self._row is not None
 
     def is_left_to_stranger(self, schedule: str) -> bool:
-        """Return whether an older stranger starts the runs of a schedule, or may do so."""
+        """Return whether an older node of another cluster starts this schedule's runs. Before the first poll, True."""
         for stranger in self._strangers.values():
             is_older = self._row is None or stranger[:2] < self._row[:2]
             if is_older and not stranger.profile.is_draining and schedule in stranger.profile.schedules:
@@ -165,24 +181,28 @@ class Presence:
         return not self.has_looked
 
     def share(self) -> dict[str, object]:
-        """Return the values for `IS_OURS` and `IS_OWN_RECOVERY`."""
+        """Return the values for the SQL conditions that select this node's calls, `IS_OURS` and `IS_OWN_RECOVERY`."""
         lines = [line for number in self.members for line in (2 * number, 2 * number + 1)]
         if self._leads:  # a node that drains makes no calls, but its steps still run
             lines += [2 * node.number for node in self._strangers.values() if node.profile.is_draining]
         return {"lines": lines, "leads": self._leads, "alive_ms": self.alive_ms, "recoveries": 2 * self.number + 1}
 
     def renewal(self, profile: Profile, database_ms: int) -> Write:
-        """Return the write that says that this node lives."""
+        """Return the write that renews this node's row, which shows that the node is alive."""
         last = self._row or _Node(database_ms, self.number, 0, profile)
         self._row = last._replace(renewals=last.renewals + 1, profile=profile)
         return Write(_RENEW, {"row_id": row_id(self.number), "row": self._row.write()})
 
     def reservation(self, now_ms: int) -> Write:
-        """Return the write that keeps earlier releases from this node's runs. now_ms: the time of scheduled calls."""
+        """Return the write that leases this node's recovery calls early, so that earlier releases leave its runs alone.
+
+        Args:
+            now_ms: The present time, by the clock of scheduled calls.
+        """
         return Write(_RESERVE, {"now": now_ms, "recoveries": 2 * self.number + 1})
 
     def note_failure(self) -> None:
-        """Note that a look has failed."""
+        """Note that a poll of the other nodes' rows has failed, so that they get time to renew after the outage."""
         self._looked_at = -math.inf
 
     def take_in(
@@ -195,14 +215,14 @@ class Presence:
         database_ms: int,
         now: float,
     ) -> None:
-        """Take the result of a look.
+        """Update the lists of members and strangers from a poll of the nodes' rows.
 
         Args:
-            ends_ms: the first column of `NODES`.
-            rows: the second one.
-            is_member: returns whether a node is in this node's cluster.
-            is_sure: this node has its lease, so that it knows all members.
-            now: monotonic seconds.
+            ends_ms: When each row expires: the first column of `NODES`.
+            rows: The content of each row: the second column.
+            is_member: Returns whether a node is in this node's cluster.
+            is_sure: Whether this node has its lease, and so knows all members.
+            now: The time in monotonic seconds.
         """
         self._advance(database_ms, now)
         living = [_Node.read(row) for end_ms, row in zip(ends_ms, rows, strict=True) if end_ms > self.alive_ms]
@@ -220,7 +240,7 @@ class Presence:
         self.has_looked = True
 
     def _advance(self, database_ms: int, now: float) -> None:
-        """Move `alive_ms` on, unless the others have yet to renew their rows after an outage."""
+        """Advance `alive_ms`, the time by which rows expire, unless other nodes have yet to renew after an outage."""
         if self._looked_at is not None and now - self._looked_at > _MAX_GAP:
             self._judges_from = now + _LIFETIME_MS / 1000
         self._looked_at = now
@@ -230,7 +250,10 @@ class Presence:
             self.alive_ms = max(self.alive_ms, database_ms - _MAX_GRACE_MS)
 
     def _report(self, strangers: dict[int, _Node]) -> None:
-        """Warn once of each stranger that has renewed its row. One that has not may be this node's earlier process."""
+        """Warn once about each node of another cluster that is seen to renew its row.
+
+        A row that is never renewed may be left from this node's previous incarnation.
+        """
         for number, stranger in strangers.items():
             earlier = self._strangers.get(number)
             if earlier is not None and earlier.renewals != stranger.renewals and number not in self._reported:

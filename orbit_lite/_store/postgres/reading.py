@@ -1,4 +1,4 @@
-"""Turns the questions of model/_rows.py into scans, and their hits into pages."""
+"""Turns queries for rows, index entries and actors (see model/_rows.py) into scans, and the hits into pages."""
 
 from __future__ import annotations
 
@@ -26,7 +26,11 @@ from orbit_lite.model._rows import (
 
 
 class RowRead:
-    """Reads rows together with their actor's record. It guesses the id of their space, which is in that record."""
+    """One read of an actor's rows, together with the actor's record.
+
+    The rows are stored under the id of their space, which is in that record. To need only one statement, the read
+    guesses the id from the cache.
+    """
 
     def __init__(self, question: GetRows | ScanRows, seen: SeenRecords) -> None:
         self._question = question
@@ -50,7 +54,11 @@ class RowRead:
         return Scan("spaces", (_only(key_of(self._actor)),)), rows
 
     def page(self, found: Iterator[list[Hit]]) -> RowPage | None:
-        """Take the hits of the scans. Return None if the guess was wrong. Raises CommitRefused."""
+        """Build the page from the hits of `scans`. Return None if the guessed space was wrong: scan again.
+
+        Raises:
+            CommitRefused: The activation that asks has ended.
+        """
         question, guess, records, hits = self._question, self._space, next(found), next(found)
         if not records or (record := records[0]).epoch != question.epoch:
             raise CommitRefused(f"nothing has changed: {quote(self._actor)} has begun another life since")
@@ -70,7 +78,7 @@ class RowRead:
 
 
 class ActorRead:
-    """Reads saved actors."""
+    """One read of saved actors: by their names, by an index, or by their type."""
 
     def __init__(self, question: GetActors | ScanIndex | ScanActors) -> None:
         self._question = question
@@ -84,7 +92,7 @@ class ActorRead:
         return (Scan("records", tuple(ranges), with_state=True),)
 
     def page(self, found: Iterator[list[Hit]]) -> ActorPage:
-        """Take the hits of the scans."""
+        """Build the page of actors from the hits of `scans`."""
         question, hits = self._question, next(found)
         if not isinstance(question, GetActors):
             actors = [_saved(hit, question.with_records, question.with_keys) for hit in hits]
@@ -95,13 +103,17 @@ class ActorRead:
 
 
 def scan_of_key(index: str, key: bytes) -> Scan:
-    """Return the scan for the actors with one key. index: its stored name."""
+    """Return the scan for the actors that have this key in an index.
+
+    Args:
+        index: The stored name of the index.
+    """
     start = position(index, key)
     return Scan("entries", ((start, start + b"\xff"),))
 
 
 def scan_of_actors(question: ScanIndex | ScanActors) -> Scan:
-    """Return the scan that answers a question."""
+    """Return the scan that finds one page of actors, by an index or by their type."""
     prefix, after = f"{question.actor_type}:", None
     if isinstance(question, ScanIndex):
         index, scan = prefix + question.index, Scan("entries", ())
@@ -137,7 +149,7 @@ def _has_more(hits: Sequence[Hit]) -> bool:
 
 
 def _by_range(hits: Sequence[Hit], asked: int) -> list[Hit | None]:
-    """Return the hit of each range of one id, up to where the page ends."""
+    """Return the hit, or None, for each id that a scan asked for. If the page was cut, stop where it ends."""
     found = {hit.range: hit for hit in hits}
     return [found.get(at) for at in range(hits[-1].range + 1 if _has_more(hits) else min(asked, PAGE_ITEMS))]
 

@@ -10,12 +10,16 @@ from typing import Any, Final, NamedTuple
 
 #: Bytes after which a reply ends.
 _REPLY_BYTES: Final = 2_000_000
-#: What a row counts besides its large column.
+#: The bytes that are counted for a row besides its large column.
 _PER_ROW: Final = 100
 
 
 class Reply(NamedTuple):
-    """The first rows of a query. is_cut: more may follow."""
+    """The first rows of a query.
+
+    Attributes:
+        is_cut: Whether the reply has reached its size limit, so that more rows may follow.
+    """
 
     rows: list[Any]
     is_cut: bool
@@ -23,11 +27,11 @@ class Reply(NamedTuple):
 
 @lru_cache(128)
 def limited(query: str, order: str, large: str) -> str:
-    """Return a query for the first rows of another query. `reply_of` takes its rows.
+    """Wrap a query, so that it returns only its first rows, up to about 2 MB. Pass the rows to `reply_of`.
 
     Args:
-        order: the columns to sort by. Rows that are equal in those come all or not at all.
-        large: the column whose bytes count.
+        order: The columns to sort by. Rows that are equal in those columns are returned together or not at all.
+        large: The column whose bytes count.
     """
     size = f"sum({_PER_ROW} + coalesce(octet_length({large}), 0))"
     sums = f"{size} OVER (PARTITION BY {order}) AS own_bytes, {size} OVER (ORDER BY {order}) AS all_bytes"
@@ -38,5 +42,5 @@ def limited(query: str, order: str, large: str) -> str:
 
 
 def reply_of(rows: list[Any]) -> Reply:
-    """Return what a `limited` query has found."""
+    """Strip the helper columns from the rows of a `limited` query, and tell whether the reply was cut."""
     return Reply([row[:-2] for row in rows], is_cut=bool(rows) and rows[-1][-1] >= _REPLY_BYTES)

@@ -1,7 +1,7 @@
-"""Scans of ranges of ids, and the one statement that makes any number of them.
+"""Scans of ranges of ids, and the one SQL statement that runs any number of them.
 
-So they all see one moment, and concurrent callers share a round trip. The text of the statement depends only on the
-kinds of scans.
+In one statement all scans see the same moment, and concurrent callers share a round trip. The text of the statement
+depends only on the kinds of scans.
 """
 
 from __future__ import annotations
@@ -18,12 +18,14 @@ _Source: TypeAlias = Literal["spaces", "rows", "records", "entries", "actors"]
 
 
 class Scan(NamedTuple):
-    """Asks for one page.
+    """A request for one page of rows, records or index entries, by ranges of ids.
 
     Attributes:
-        ranges: each from an id up to, but not including, another one.
-        limit, room: the most hits, and the bytes after which the page ends.
-        signatures, lacking: for `actors`: how the ids of the type's signatures begin, and `digests` of indexes.
+        ranges: Pairs of ids (start, end). The end is excluded.
+        limit: The most hits in the page.
+        room: The bytes after which the page ends.
+        signatures: For the source "actors": the prefix of the ids in the type's signature index.
+        lacking: For the source "actors": the `digests` of indexes. If given, only actors that lack one are found.
     """
 
     source: _Source
@@ -37,12 +39,12 @@ class Scan(NamedTuple):
 
 
 class Hit(NamedTuple):
-    """What a scan has found.
+    """One row, record or index entry that a scan has found.
 
     Attributes:
-        range: the position of its range.
-        total: how many hits there are, up to one more than the limit. The page may have fewer.
-        value: of a row; or the state of an actor, or its packed spaces.
+        range: The position of its range in the scan.
+        total: How many hits the scan has, up to one more than its limit. The page may have fewer.
+        value: The value of a row, the state of an actor, or an actor's packed spaces.
     """
 
     range: int
@@ -116,9 +118,9 @@ SELECT wanted, scan, place, part, total, key, value, name, epoch, version, keys 
 
 
 def statement_for(groups: Sequence[Sequence[Scan]], version: int) -> tuple[str, dict[str, object]]:
-    """Return the statement that makes groups of scans in this version of the schema, and its values.
+    """Return the SQL statement that runs groups of scans on this version of the schema, and its values.
 
-    Its first column, `wanted`, is the position of the group. See `hits_of`.
+    The statement's first column, `wanted`, is the position of the group. `hits_of` sorts its rows back into the groups.
     """
     given: dict[tuple[_Source, bool], list[tuple[object, ...]]] = {}
     for position, scans in enumerate(groups):

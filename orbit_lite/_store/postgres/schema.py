@@ -66,7 +66,7 @@ MAX_SKEW_MS: Final = 30_000
 _NUMBER, _BYTES = "BIGINT", "BYTEA"
 #: A step of the sequence `call_numbers` has numbers for all calls that fit into an entry.
 _NUMBERS_STEP: Final = 1 << 17
-#: The numbers below are for imported calls.
+#: The sequence's first number. Lower numbers are for imported calls.
 _FIRST_NUMBER: Final = 1 << 48
 _ADVANCE: Final = "SELECT setval('$schema.call_numbers', max(id)) FROM $schema.calls"
 #: Null for a role without any right to the sequence, which cannot schedule calls anyway.
@@ -79,21 +79,30 @@ _NEXT_NUMBER: Final = f"""(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Table:
-    """columns: name → type, the key first. checked: those that show whether a row has changed."""
+    """Describes a table, for building statements.
+
+    Attributes:
+        columns: The SQL type of each column by its name, the key first.
+        checked: The columns that are compared to see whether a row has changed.
+    """
 
     name: str
     columns: Mapping[str, str]
     checked: tuple[str, ...] = ()
 
     def select(self, by: str = "id") -> str:
-        """Return the query for the rows whose column is among `:keys`. It comes first as `wanted`, then the row."""
+        """Return the query for the rows whose column `by` is among `:keys`.
+
+        Each result has that column first, as `wanted`, and then the whole row.
+        """
         columns = ", ".join(self.columns)
         is_wanted = f"{by} = ANY(:keys::{self.columns[by]}[])"
         return f"SELECT {by} AS wanted, {columns} FROM $schema.{self.name} WHERE {is_wanted}"
 
 
 _RECORD: Final = {"id": _BYTES, "epoch": _NUMBER, "version": _NUMBER, "state": _BYTES}
-#: By the version of the schema. keys, spaces: packed. A fill changes the keys and leaves the version.
+#: The table of records, by the version of the schema. `keys` and `spaces` are packed. Filling an index changes a
+#: record's keys, but not its version.
 RECORDS: Final = {
     1: Table("records", {**_RECORD, "actor": _BYTES}, ("id", "epoch", "version")),
     2: Table(
@@ -108,7 +117,7 @@ SAVED: Final = {
     " FROM $schema.records) AS records",
     2: "$schema.records",
 }
-#: It also has the guards of unique keys, which expire in the same way; see excerpt.py.
+#: The results of transactions. It also has the guards of unique keys, which expire in the same way; see excerpt.py.
 TRANSACTIONS: Final = Table(
     "transactions", {"id": _BYTES, "entry": _NUMBER, "span": _NUMBER, "result": _BYTES}, ("id", "entry")
 )
@@ -133,14 +142,14 @@ ANSWERS: Final = Table("answers", TRANSACTIONS.columns)
 REPEATED: Final = Table("repeated", {"id": _BYTES, "span": _NUMBER, "answers": _BYTES})
 ROWS: Final = Table("actor_rows", {"id": _BYTES, "value": _BYTES})
 ENTRIES: Final = Table("index_entries", {"id": _BYTES, "key": _BYTES, "actor_id": _BYTES})
-#: The rows from an id up to another one are garbage.
+#: Ranges of ids whose rows are garbage.
 DROPPED: Final = Table("dropped_rows", {"id": _BYTES, "until": _BYTES})
 #: Saved actors from this id on may lack the entry of their signature.
 _UNLISTED: Final = Table("unlisted_records", {"id": _NUMBER, "start": _BYTES})
 _ADDED: Final = (ROWS, ENTRIES, DROPPED, _UNLISTED)
 #: The last entry of each node.
 JOURNALS: Final = Table("journals", {"id": _BYTES, "number": _NUMBER, "span": _NUMBER, "reply": _BYTES})
-#: The columns by which tables are told from those of another application that have the same names.
+#: The columns that distinguish our tables from another application's tables with the same names.
 _OURS: Final = {
     **{table.name: set(table.columns) for table in (TRANSACTIONS, CALLS, ANSWERS, REPEATED, JOURNALS)},
     "records": set(_RECORD),
@@ -164,7 +173,7 @@ Writes: TypeAlias = dict[_Step, list[Row]]
 
 
 class RecordRow(NamedTuple):
-    """A row of `RECORDS`."""
+    """A row of the table `records`, which has each actor's epoch, version and state."""
 
     #: The `key_of` the actor.
     id: bytes
@@ -209,7 +218,7 @@ UPGRADE: Final = (
 
 
 def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
-    """Create what is missing. Each step can be repeated, and the last one says that all are done."""
+    """Create the schema's missing tables. Each step can be repeated, and the last step records that all are done."""
     # Even with IF NOT EXISTS this needs a privilege that the owner of a schema may lack.
     if not run(f"SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'"):
         run("CREATE SCHEMA IF NOT EXISTS $schema")
@@ -243,9 +252,12 @@ def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
 
 
 def identify(run: Callable[[str], list[Any]], schema: str) -> tuple[int, str]:
-    """Return the version of the tables, and the id that they got when they were created; empty: some are missing.
+    """Return the version of a schema's tables, and the id that they got at their creation.
 
-    Raises ConfigurationError for tables of a newer version, or of another application.
+    The id is empty if some tables are missing.
+
+    Raises:
+        ConfigurationError: The tables have a newer version, or belong to another application.
     """
     found: dict[str, set[str]] = {}
     for table, column in run(_COLUMNS.format(schema)):
@@ -266,9 +278,12 @@ def identify(run: Callable[[str], list[Any]], schema: str) -> tuple[int, str]:
 
 
 def advance_call_numbers(run: Callable[[str], list[Any]], schema: str) -> None:
-    """Set the sequence past the numbers that calls have. Logical replication copies rows, but no sequence's value.
+    """Advance the sequence for scheduled calls past the numbers that are in use, if it is behind.
 
-    Raises ConfigurationError if that is needed, and the role may not do it.
+    That happens after logical replication, which copies rows but not the values of sequences.
+
+    Raises:
+        ConfigurationError: The sequence is behind, and the role may not advance it.
     """
     try:
         if run(f"{_ADVANCE} HAVING max(id) > {_NEXT_NUMBER.format(schema)}"):
@@ -284,9 +299,10 @@ def advance_call_numbers(run: Callable[[str], list[Any]], schema: str) -> None:
 
 
 def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
-    """Return the statement that makes all writes or none, and its values. It returns a row if it made them.
+    """Return the statement that makes all writes of an entry or none, and its values.
 
-    It also needs `:now_ms`, and the row for `JOURNALS` by the names of its columns.
+    The statement returns a row if it made the writes. The caller must add the value `now_ms`, and the journal's row
+    under the names of the columns of `JOURNALS`.
     """
     # Each order of the same steps would be another statement to plan. The checks keep theirs, since they take locks.
     steps = sorted(writes, key=lambda step: () if step[0] == "check" else (step[1].name, step[0]))
@@ -296,9 +312,12 @@ def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
 def import_statement(
     table: Table, rows: list[Row], verb: Literal["insert", "put"] = "insert"
 ) -> tuple[str, dict[str, object]]:
-    """Return the statement that adds rows to a store that is not open. It returns a row unless it is open.
+    """Return the statement that imports rows into a store that is not open yet, and its values.
 
-    verb: `insert` leaves the rows that exist, and `put` sets these columns in them.
+    If the store is already open, the statement writes nothing and returns no row.
+
+    Args:
+        verb: "insert" leaves existing rows unchanged, and "put" sets the table's columns in them.
     """
     gate = "accepted AS (SELECT 1 FROM $schema.store WHERE NOT is_open FOR UPDATE)"
     insert = f"{_text(verb, table)}{' ON CONFLICT DO NOTHING' * (verb == 'insert')} RETURNING 1"

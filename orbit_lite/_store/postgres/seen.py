@@ -1,7 +1,7 @@
-"""What a node last saw or wrote of records, rows and scheduled calls. It saves the reads before a commit.
+"""Caches the records, rows and scheduled calls that a node last saw or wrote, to avoid reads before a commit.
 
-It is only a guess: each statement that relies on it checks it, and no query is answered from it. So another node's
-transaction, or a failover that loses writes, costs one more attempt and nothing else.
+The cache is only a guess: each statement that relies on it checks it, and no query is answered from it. So another
+node's transaction, or a failover that loses writes, costs one more attempt and nothing else.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from orbit_lite._store.postgres.schema import Row
 
-#: Bytes in each of the two generations, and roughly those of an actor besides its texts.
+#: The bytes in each of the cache's two generations, and the estimated overhead of one actor.
 _GENERATION: Final = 4 << 20
 _OVERHEAD: Final = 400
 #: Rows of one actor, and scheduled calls of all, that are remembered.
@@ -22,9 +22,12 @@ _PER_ROW: Final = 100
 
 
 class Seen(NamedTuple):
-    """A record that was committed, without its state. index_keys, spaces: packed.
+    """A cached copy of a committed record, without its state.
 
-    has_row: by the ids of some rows, whether they exist at this version.
+    Attributes:
+        index_keys: The actor's index keys, packed.
+        spaces: The metadata of its row spaces, packed.
+        has_row: For the ids of some of its rows, whether the row exists at this version.
     """
 
     epoch: int
@@ -35,12 +38,12 @@ class Seen(NamedTuple):
 
     @property
     def size(self) -> int:
-        """Its bytes in memory besides `_OVERHEAD`, roughly."""
+        """An estimate of the bytes that this record takes in memory, besides `_OVERHEAD`."""
         return len(self.index_keys) + len(self.spaces) + sum(map(len, self.has_row)) + _PER_ROW * len(self.has_row)
 
 
 class SeenRecords:
-    """Keeps the records with spaces or index keys, and the scheduled calls, that were noted last."""
+    """A bounded cache of the most recently noted scheduled calls, and records that have rows or index keys."""
 
     def __init__(self) -> None:
         self._types: set[str] = set()
@@ -51,15 +54,15 @@ class SeenRecords:
         self.calls: OrderedDict[bytes, Row] = OrderedDict()
 
     def is_plain(self, actor: str) -> bool:
-        """Return whether no actor of this type was seen with spaces or index keys."""
+        """Return whether no actor of this actor's type was seen with rows or index keys."""
         return not self._types or actor.partition(":")[0] not in self._types
 
     def get(self, actor: str) -> Seen | None:
-        """Return what was noted of an actor, or None."""
+        """Return the cached record of an actor, or None."""
         return self._newer.get(actor) or self._older.get(actor)
 
     def note(self, actor: str, record: Seen) -> None:
-        """Keep a record that the database has had."""
+        """Cache a record that was read from the database or committed to it."""
         if record.index_keys or record.spaces:
             self._types.add(actor.partition(":")[0])
         elif self.is_plain(actor):
@@ -74,7 +77,7 @@ class SeenRecords:
             self._older, self._newer, self._bytes = self._newer, {}, 0
 
     def note_call(self, name_id: bytes, row: Row) -> None:
-        """Keep a scheduled call that this node has written."""
+        """Cache the row of a scheduled call that this node has written."""
         self.calls[name_id] = row
         if len(self.calls) > _MOST_CALLS:
             self.calls.popitem(last=False)

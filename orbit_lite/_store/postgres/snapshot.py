@@ -45,7 +45,7 @@ _CALLS: Final = (
 
 @contextmanager
 def reading(connect: Callable[[], Connection], schema: str) -> Iterator[Snapshot]:
-    """Connect, and yield the tables in a schema as they are now. Raises OrbitError."""
+    """Connect, and yield a read-only view of the tables in a schema as they are now. Raises OrbitError."""
     with closing(connect()) as connection:
         run = connection.begin_snapshot()
         version, identity = identify(run, schema)

@@ -1,19 +1,22 @@
-"""PostgresStore replaces both the Raft log and the machine: it takes a journal's entries and holds the records.
+"""Keeps actors' records in PostgreSQL. `PostgresStore` replaces both the Raft log and its state machine.
 
-**Entries.** The node applies an entry to an excerpt of the tables, by the same rules as with Raft. One statement then
-checks that the rows of the excerpt are unchanged, and writes the effects and the reply. If a row has changed, nothing
-is written, and the node reads and decides again. An entry whose connection broke is resent: it finds its reply, or
-keeps the first statement from taking effect later. Nodes wait for each other only where they touch the same rows.
+**Entries.** The node applies a journal's entry to an excerpt of the tables, by the same rules as with Raft. One
+statement then checks that the rows of the excerpt are unchanged, and writes the effects and the reply. If a row has
+changed, nothing is written, and the node reads and decides again. An entry whose connection broke is resent. It then
+either finds its reply, or keeps the first statement from taking effect later. Nodes wait for each other only where they
+touch the same rows.
 
-**Indexes.** There is no log. An entry's index is the database's clock in microseconds, or more: it exceeds the indexes
-in all rows that the entry has read. An attempt of a transaction counts as begun `_MARGIN_MS` ago, or at the last abort
-of its id. So every later abort refuses it: the margin exceeds all errors of the clock and of its estimates.
+**The index of an entry.** There is no log. An entry's index is the database's clock in microseconds, or more: it
+exceeds the indexes in all rows that the entry has read. An attempt of a transaction counts as begun `_MARGIN_MS` ago,
+or at the last abort of its id. The margin exceeds all errors of the clock and of its estimates, so every later abort
+refuses the attempt.
 
 **Lost changes.** After a failover or a restore, an activation may have a version that its record lacks. A transaction
-that is refused for that ends the activation's epoch, which the actor's node notices wherever the transaction ran.
+that is refused for that reason ends the activation's epoch. The actor's node notices this, wherever the transaction
+ran.
 
-**Scheduled calls.** Each node leases calls that are due, and renews the leases while it makes them. It leaves
-those of other clusters alone; see `presence`.
+**Scheduled calls.** Each node leases calls that are due, and renews the leases while it makes the calls. It leaves the
+calls of other clusters alone; see `presence`.
 """
 
 from __future__ import annotations
@@ -64,7 +67,7 @@ _NUMBERS: Final = 100_000
 _NUMBERS_KEPT: Final = 10.0
 #: Seconds for which a read is retried.
 _READ_PATIENCE: Final = 2.0
-#: Maximum lives queued for a check, and maximum remembered as ended.
+#: The most activations that are queued for a check, and the most that are remembered as ended.
 _MOST_LIVES: Final = 1_000
 _EPOCHS: Final = "SELECT id, epoch FROM $schema.records WHERE id = ANY(:keys::BYTEA[])"
 _END_EPOCH: Final = "UPDATE $schema.records SET epoch = greatest(epoch + 1, :index) WHERE id = :id AND epoch = :epoch"
@@ -95,9 +98,12 @@ WHERE id = ANY(ARRAY(SELECT id FROM $schema.calls WHERE id = ANY(:ours::BIGINT[]
 
 
 class PostgresStore:
-    """A `Log` and a `Store`. It serves once `waits` is empty; `Upkeep` does its periodic work.
+    """Applies a journal's entries to PostgreSQL, and answers queries from there. It is both a `Log` and a `Store`.
 
-    check_members: raises OrbitError unless all members of the cluster can use version 2 of the schema.
+    It serves requests once `waits` is empty. `Upkeep` does its periodic work.
+
+    Args:
+        check_members: Raises OrbitError unless all members of the cluster can use version 2 of the schema.
     """
 
     reports_commits = _needs_parts = False
@@ -117,10 +123,10 @@ class PostgresStore:
         self.counted = Counts()
         self.on_recorded: Callable[[], None] | None = None
         self.is_soon: Callable[[float], bool] = lambda _: True
-        #: Learns of actors whose epoch has ended, and whose activation may still answer reads.
+        #: Called with the actors whose epoch has ended, and whose activation may still answer reads.
         self.on_ended: Callable[[list[str]], object] = lambda _: None
         self._listeners: list[tuple[Callable[[TransactionEnd], None], Collection[str]]] = []
-        self._awaited: set[str] = set()  # transactions that held actors at the last poll
+        self._awaited: set[str] = set()  # transactions that had actors locked at the last poll
         self._doubted: set[tuple[str, int]] = set()
         self._ended: dict[tuple[str, int], None] = {}
         self._renewed_ms = 0
@@ -130,20 +136,20 @@ class PostgresStore:
 
     @property
     def problem(self) -> str:
-        """Why the records cannot be used now; empty: they can."""
+        """Why the records cannot be used now, or an empty string if they can."""
         failure = self.database.reader.failure or self.database.writer.failure
         return self.waits if failure is None else failure.message
 
     @property
     def applied_index(self) -> int:
-        """See Store."""
+        """An index below that of any later entry: the database's clock in microseconds, minus a safety margin."""
         return max(0, self.database.now_ms - _MARGIN_MS) * 1000
 
     def _backlog(self) -> None:
-        """See Store. An entry is written before it is answered."""
+        """Return None: the journal never has to wait, because each entry is written before it is answered."""
 
     def counts(self) -> Counts:
-        """See Store."""
+        """Return the numbers of records and scheduled calls, as of the last periodic count."""
         return self.counted
 
     def samples(self) -> Iterator[Sample]:
@@ -184,7 +190,11 @@ class PostgresStore:
         raise StateUnavailable(f"other nodes keep changing the same rows in {self.database}")
 
     def _note_written(self, excerpt: Excerpt, writes: Writes | None) -> None:
-        """Remember what an entry has written. writes: None if an earlier attempt has."""
+        """Update the caches after an entry was written, and report its new scheduled calls.
+
+        Args:
+            writes: The entry's writes, or None if an earlier attempt has already made them.
+        """
         self._lives = excerpt.lives
         if writes and excerpt.version > 1:
             excerpt.note_written(writes, self._seen)
@@ -193,7 +203,7 @@ class PostgresStore:
             self.on_recorded()
 
     async def _decide(self, entry: Entry, *, presumes: bool) -> tuple[Excerpt, bytes, Writes | None]:
-        """Return the excerpt for an entry, and what its `apply` returns."""
+        """Run the rules on an entry, loading rows as needed. Return the excerpt, the reply, and the writes to make."""
         calls = [call for commit in entry.commits for change in commit.changes for call in change.stored_calls]
         last_number = 0
         if calls:
@@ -207,10 +217,11 @@ class PostgresStore:
         return excerpt, *await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
 
     async def _take_numbers(self, count: int, *, must_draw: bool) -> int:
-        """Return a number after which so many are free for scheduled calls.
+        """Reserve `count` numbers for new scheduled calls, and return the number before the first of them.
 
-        Calls of one time are made in the order of their numbers, and only newly drawn ones are above those of all
-        nodes. A failover may set the sequence back; a number that is then in use fails the statement.
+        Calls that are due at the same time are made in the order of their numbers. Only numbers that are newly drawn
+        from the sequence are above those of all nodes, which `must_draw` asks for. A failover may set the sequence
+        back; a number that is then in use makes the statement fail.
         """
         is_old = time.monotonic() - self._drawn_at > _NUMBERS_KEPT or self.last_outage >= self._drawn_at
         if must_draw or is_old or count >= len(self._numbers):
@@ -220,7 +231,7 @@ class PostgresStore:
         return last_number
 
     async def _excerpt_for(self, version: int) -> Excerpt:
-        """Return an excerpt for an entry of this version. Upgrade the schema if it needs that."""
+        """Return an empty excerpt for an entry of this version. First upgrade the schema, if the entry needs that."""
         while (excerpt := self._excerpt()).version == 1 and version >= _WITH_ROWS:
             await self.database.read_clock()
             if self.database.version == 1:
@@ -258,22 +269,22 @@ class PostgresStore:
     # ------------------------------------------------------------ questions
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
-        """See Store."""
+        """Run a query function on the records, loading the rows that it needs. The function may run several times."""
         return await self._patiently(lambda: self._read(question))
 
     async def _life(self, actor: str, epoch: int) -> Life | None:
-        """See Store."""
+        """Return the actor's record for the activation with this epoch, or None if the actor was claimed again."""
         life = self._lives.pop(actor, None)
         if life is not None and life.epoch == epoch:
             return life
         return await self.read(lambda state: state.life(actor, epoch))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
-        """See Store."""
+        """Answer each question about rows or indexes with a page, all as of one moment."""
         return await self._patiently(lambda: self._scan(questions))
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
-        """See Store."""
+        """Return a context manager that opens a read-only view of the tables. Entering it blocks."""
         return self.database.snapshot()
 
     async def _patiently(self, read: Callable[[], Awaitable[_Answer]]) -> _Answer:
@@ -295,7 +306,7 @@ class PostgresStore:
         return answer
 
     async def _scan(self, questions: Sequence[Question]) -> list[Page]:
-        """Answer questions in one statement. It guesses the ids of spaces, and is repeated if they were others."""
+        """Answer questions with one statement, which guesses the ids of row spaces. Repeat it after a wrong guess."""
         if self.waits:
             raise StateUnavailable(self.problem)
         seen = self._seen
@@ -308,7 +319,10 @@ class PostgresStore:
                 return cast(list[Page], pages)
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> list[StoredCall]:
-        """See Store. For a call that is not due yet, return only the time."""
+        """Lease and return the scheduled calls that are due, and renew the leases of the calls `under_way`.
+
+        The list ends with a placeholder for the next call that is not due yet, if there is one. It has only the time.
+        """
         database, ours = self.database, list(under_way)
         try:
             if ours and abs(database.now_ms - self._renewed_ms) > _LEASE_MS / 4:
@@ -329,16 +343,16 @@ class PostgresStore:
 
     @property
     def last_outage(self) -> float:
-        """See `calls.outages.Database`."""
+        """The last `time.monotonic` at which the database failed this node or kept it waiting; -inf if never."""
         return self.database.last_outage
 
     @property
     def has_strangers(self) -> bool:
-        """See `calls.outages.Database`."""
+        """Whether a node of another cluster was using the same records at the last poll."""
         return self.presence.has_strangers
 
     async def runs_of_strangers(self, actor: AddressableReference) -> list[str]:
-        """See `calls.outages.Database`."""
+        """Return the ids of the actor's runs that nodes of other clusters are executing. Raises OrbitError."""
 
         async def read() -> list[str]:
             excerpt = self._excerpt()
@@ -347,17 +361,20 @@ class PostgresStore:
         return await self._patiently(read)
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
-        """See Store. The listener hears only of aborts, from `poll`."""
+        """Call `listener` when `poll` finds that a transaction in `wanted` was aborted. Commits are not reported."""
         self._listeners.append((listener, wanted))
 
     def is_alive(self, actor: str, epoch: int) -> bool:
-        """See Store. The next `poll` finds out."""
+        """Return False if the activation with this epoch is known to have ended. The next `poll` checks it."""
         if len(self._doubted) < _MOST_LIVES:
             self._doubted.add((actor, epoch))
         return (actor, epoch) not in self._ended
 
     async def poll(self) -> None:
-        """Check the lives in doubt, and the transactions that have held actors since the last poll."""
+        """Check the activations that `is_alive` was asked about, and look for aborts of slow transactions.
+
+        A transaction is slow if it has kept actors locked since the last poll.
+        """
         lives, self._doubted = self._doubted, set()
         if lives:
             epochs = dict(await self.database.reader.run(_EPOCHS, keys=[key_of(actor) for actor, _ in lives]))

@@ -1,9 +1,9 @@
-"""The periodic work on a database, without a leader.
+"""The periodic work on a database, which the nodes share without a leader.
 
-An idle node sends one statement about every second, the probe. That renews its leases, and tells it whether the
-database answers, who else uses the schema, and when the next call is due. It also says when to expire results, delete
-dropped rows and count next. The node that advances such a time does the work, in short statements between its
-reads.
+An idle node sends one statement about every second, the *probe*. The probe renews the node's leases, and tells it
+whether the database answers, who else uses the schema, and when the next call is due. It also returns the next time
+for tidying: expiring results, deleting dropped rows, and counting. The node that succeeds in advancing that time does
+the work, in short statements between its reads.
 """
 
 from __future__ import annotations
@@ -92,12 +92,12 @@ FROM (SELECT id, {{1}} AS is_met FROM $schema.{{0}} WHERE id > :after ORDER BY i
 
 
 class Upkeep:
-    """One node's share of the periodic work.
+    """Does one node's share of the periodic work on the database: renews its rows, expires results, deletes garbage.
 
     Args:
-        renewals: returns the writes that keep the node's rows from expiring; none while the node has no lease.
-        is_member: returns whether another user of the schema is in the node's cluster.
-        max_interval: seconds between two probes at most, for the sake of the renewals.
+        renewals: Returns the writes that keep the node's rows from expiring; none while the node has no lease.
+        is_member: Returns whether another node that uses the schema is in this node's cluster.
+        max_interval: The most seconds between two probes, so that the renewals come in time.
     """
 
     def __init__(
@@ -129,7 +129,7 @@ class Upkeep:
                 await asyncio.sleep(interval * random.uniform(0.9, 1.1))
 
     async def probe(self) -> None:
-        """Do what `look` does, and learn what other nodes have decided. Raises OrbitError."""
+        """Renew the node's rows, and poll for ended activations and aborted transactions. Raises OrbitError."""
         await self.look()
         database = self._database
         if database.writer.failure is not None:  # a node that is not ready may get no call that would try it
@@ -137,7 +137,10 @@ class Upkeep:
         await self._store.poll()
 
     async def look(self) -> None:
-        """Renew the node's rows, and learn the clock, the counts, the next call and the nodes. Raises OrbitError."""
+        """Renew the node's rows, and read the clock, the counts, the next due call and the other nodes' rows.
+
+        Raises OrbitError.
+        """
         store = self._store
         presence = store.presence
         renewals = self._renewals()
@@ -169,7 +172,10 @@ class Upkeep:
                 _log.warning("old results and rows stay in the database for now: %s", error)
 
     async def tidy(self) -> None:
-        """Do the periodic work, if it is time and no other node was faster. Raises OrbitError."""
+        """Expire results, delete garbage and count rows, if it is time and no other node was faster.
+
+        Raises OrbitError.
+        """
         if await self._take_turn("expire_ms", _TURN_MS):
             await self._expire()
             if self._database.version > 1:
@@ -191,7 +197,7 @@ class Upkeep:
         self._expired_span = span
 
     async def _list(self) -> None:
-        """Give the actors that were saved before the upgrade the entry of their empty signature."""
+        """Add index entries for the actors that were saved before the schema had indexes, so that scans find them."""
         while records := await self._run(_UNLISTED):
             rows = sorted(row for _, name, is_due in records if is_due for row in all_entry_rows(name.decode(), b""))
             ids, keys, actors = zip(*rows, strict=True) if rows else ((), (), ())
