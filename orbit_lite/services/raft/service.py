@@ -17,14 +17,14 @@ from orbit_lite.converters import (
 )
 from orbit_lite.converters import raft_lite as convert
 from orbit_lite.errors import ConfigurationError, InternalError, OrbitError, ParseError
-from orbit_lite.model import LiteCommand, NodeId, RaftCommand
+from orbit_lite.model import Identity, LiteCommand, NodeId, RaftCommand
 from orbit_lite.raft import ClusterMismatch, NotLeader, ProposalDropped, RaftConsensus, Request, WipedNode
 from orbit_lite.raft.core.follower import NOTICE
 from orbit_lite.raft.trust import check_receiver, check_sender, is_news, store_name
 from orbit_lite.rpc import CallContext, Server, ServerCall, ServerConfig, Unimplemented, current_call
+from orbit_lite.rpc.server._on_grpclib import for_both_servers
 from orbit_lite.rpc.tls import TlsLike
 from orbit_lite.services.callers import check_name, check_voter
-from orbit_lite.services.raft._grpclib import for_both_servers
 from orbit_lite.services.raft._streams import APPEND, SUBMIT, Reply, Sender, load_append, load_proposal
 from orbit_lite.services.raft.links import IDENTIFY, MAX_RAFT_MESSAGE
 from orbit_lite.services.streaming import ClosingService
@@ -148,7 +148,7 @@ class _ConsensusService(consensus.RaftConsensusBase):
         self._gate.guard(call.context)
 
     def __mapping__(self) -> dict[str, Any]:
-        return for_both_servers(super().__mapping__(), self._gate.guard)
+        return for_both_servers(super().__mapping__(), self._gate.guard, Identity.of_certificate)
 
     async def request_vote(self, vote_request_proto: consensus.VoteRequestProto) -> consensus.VoteResponseProto:
         request = VoteRequestConverter.from_proto(vote_request_proto)
@@ -173,7 +173,7 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
         mapping = super().__mapping__()
         stream = mapping["/orbit.lite.RaftPeer/Replicate"]._replace(request_type=bytes, reply_type=bytes)
         mapping |= dict.fromkeys((APPEND, SUBMIT), stream._replace(func=self._serve))
-        return for_both_servers(mapping, self._gate.guard)
+        return for_both_servers(mapping, self._gate.guard, Identity.of_certificate)
 
     async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
         """Serve a stream. A caller may lose its place in the cluster meanwhile, so each request is checked."""
