@@ -1,4 +1,4 @@
-"""Durable storage behind the ports of consensus, on the standard library's SQLite."""
+"""Durable storage for the Raft log and its snapshots, on the standard library's SQLite."""
 
 from typing import TYPE_CHECKING
 

@@ -1,4 +1,4 @@
-"""What a node's `data_dir` holds, for the node and for the commands that work on its files."""
+"""The layout of a node's `data_dir`, which the node and the commands that work on its files share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from orbit_lite.model._formats import check_format
 #: The file in `data_dir` with the certificates of a node.
 CLUSTER_FILE: Final = "cluster.pem"
 NAME_FILE: Final = "identity.json"
-#: The version of the file. Later ones say theirs in the field `format`.
+#: The format version of NAME_FILE. Later versions state their number in its field `format`.
 _FORMAT: Final = 1
 
 
@@ -32,14 +32,21 @@ def store_folders(data_dir: Path) -> tuple[Path, Path]:
 
 @dataclass(frozen=True, slots=True)
 class KeptName:
-    """The content of NAME_FILE. is_member: the node is a member of a cluster."""
+    """The identity that a node saves in its data folder, in NAME_FILE.
+
+    Attributes:
+        is_member: Whether the node is a member of a cluster.
+    """
 
     node_id: NodeId
     is_member: bool = False
 
 
 def kept_name(folder: Path) -> KeptName | None:
-    """Return the node whose state the folder holds; None if it has no name. Raises ConfigurationError, IoError."""
+    """Read the identity of the node that owns a data folder, or return None if none is saved.
+
+    Raises ConfigurationError if the file is damaged or newer, and IoError if it cannot be read.
+    """
     file = folder / NAME_FILE
     try:
         document = json.loads(decode(file.read_bytes()))
@@ -54,7 +61,7 @@ def kept_name(folder: Path) -> KeptName | None:
 
 
 def keep_name(folder: Path, kept: KeptName) -> None:
-    """Write the node's name into its folder. Only for the process that has its store open. Raises IoError."""
+    """Save the node's identity in its folder. Only the process that has the store open may do so. Raises IoError."""
     if kept_name(folder) == kept:
         return
     name = f"{kept.node_id.namespace}:{kept.node_id.key}"

@@ -22,10 +22,16 @@ _PIECE: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class StoreReport:
-    """The content of a store. last_index: 0 when it is empty. configuration: the latest in the log, committed or not.
+    """A summary of what a Raft store contains.
 
-    first_index: the log's first index; last_index + 1 when it is empty. writes: the number of writes since the store's
-    creation. file_bytes: each file's size, by name.
+    Attributes:
+        writes: The number of writes since the store was created.
+        first_index: The log's first index; `last_index + 1` if the log is empty.
+        last_index: The log's last index; 0 if the store is empty.
+        incoming: A snapshot that is being received, and how many of its bytes have arrived.
+        configuration: The latest membership in the log, committed or not.
+        peers: The store id of each known peer.
+        file_bytes: The size of each file, by name.
     """
 
     store_id: str
@@ -48,9 +54,13 @@ class StoreReport:
 
 
 def describe(directory: str | os.PathLike[str]) -> StoreReport:
-    """Check the store in a directory and describe it, without changing it.
+    """Check the Raft store in a directory and describe it, without changing it.
 
-    Raises StoreLocked while a node has it open, StoreCorrupt, StoreFailed; ConfigurationError when there is none.
+    Raises:
+        StoreLocked: A node has the store open.
+        StoreCorrupt: The store is damaged.
+        StoreFailed: The system cannot read the store.
+        ConfigurationError: There is no store.
     """
     folder = Path(directory)
     with _locked(folder):
@@ -74,7 +84,7 @@ def describe(directory: str | os.PathLike[str]) -> StoreReport:
 
 @contextmanager
 def reading(folder: Path) -> Iterator[tuple[Stored, Iterator[bytes]]]:
-    """Yield a store's content, and the bytes of its snapshot. Raises as `describe` does."""
+    """Lock a Raft store, and yield its content and an iterator of its snapshot's bytes. Raises as `describe` does."""
     with _locked(folder), read_only(folder) as (connection, state):
         held = state.snapshot
         parts = (
@@ -85,7 +95,7 @@ def reading(folder: Path) -> Iterator[tuple[Stored, Iterator[bytes]]]:
 
 @contextmanager
 def changing(folder: Path) -> Iterator[tuple[Stored, Database]]:
-    """Yield a store's content, and its database. Raises as `describe` does."""
+    """Open a Raft store for writing, and yield its content and its database. Raises as `describe` does."""
     with _locked(folder) as lock:
         database = Database.open(folder, lock)
         try:

@@ -1,8 +1,8 @@
-"""Entries that a snapshot covers, and that stay on disk only because other members lack them.
+"""Kept entries: log entries that a snapshot covers, and that stay on disk only because other members lack them.
 
-They are the oldest rows of `entries`, in the same chain of checksums. They may be gigabytes, so they are not loaded
-with the rest, and are checked only when they are read. The table `kept` says where they end. Earlier releases ignore
-it, and load all rows.
+They are the oldest rows of the table `entries`, in the same chain of checksums. They may be gigabytes, so they are not
+loaded with the rest, and are checked only when they are read. The table `kept` says where they end. Earlier releases
+ignore that table, and load all rows.
 """
 
 from __future__ import annotations
@@ -30,7 +30,13 @@ FROM (SELECT * FROM entries WHERE idx BETWEEN ? AND ? ORDER BY idx)
 
 
 class Packed(NamedTuple):
-    """Rows that have not been checked yet. before: the checksum of the entry before them."""
+    """Log entries as one query has returned them, not yet parsed or checked.
+
+    Attributes:
+        before: The checksum of the entry before them.
+        rows: The entries as one text, separated by commas.
+        indices: Their indices in the log.
+    """
 
     before: bytes
     rows: bytes
@@ -38,14 +44,14 @@ class Packed(NamedTuple):
 
 
 def keep_before(transaction: Transaction, index: int) -> None:
-    """Note that the entries before an index need not be loaded."""
+    """Record that the entries before `index` are kept only for other members, and need not be loaded."""
     connection = transaction.connection
     connection.execute("CREATE TABLE IF NOT EXISTS kept (id INTEGER PRIMARY KEY, before_idx INTEGER NOT NULL)")
     connection.execute("INSERT OR REPLACE INTO kept VALUES (1, ?)", (index,))
 
 
 def first_loaded(connection: sqlite3.Connection, state: State) -> int:
-    """Return the first entry after the kept ones."""
+    """Return the index of the first entry to load. Earlier entries are kept only for other members."""
     first = state.base + 1
     if state.snapshot is None or not connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'kept'").fetchall():
         return first
@@ -56,9 +62,11 @@ def first_loaded(connection: sqlite3.Connection, state: State) -> int:
 
 
 def read(connection: sqlite3.Connection, state: State, first: int, last: int, max_bytes: int) -> Packed:
-    """Return the first two of the entries first..last, and more within max_bytes.
+    """Read log entries from `first` towards `last`, up to about `max_bytes`, but at least two entries.
 
-    Raises LookupError if they were dropped; Damaged.
+    Raises:
+        LookupError: The entries were dropped.
+        Damaged: The entry before them is missing.
     """
     if first <= state.base:
         raise LookupError(f"entry {first} was dropped")
@@ -68,7 +76,7 @@ def read(connection: sqlite3.Connection, state: State, first: int, last: int, ma
 
 
 def unpack(packed: Packed) -> list[LogEntry]:
-    """Check and return the entries. Raises Damaged."""
+    """Parse the entries that `read` has returned, and verify their checksums. Raises Damaged."""
     entries = []
     before = packed.before
     try:
@@ -94,7 +102,7 @@ def drop_some(transaction: Transaction, before: int) -> None:
 
 
 def _fitting(connection: sqlite3.Connection, first: int, last: int, max_bytes: int) -> tuple[int, int]:
-    """Return the entry with which first..last reach max_bytes, or else the last one; and the bytes up to it."""
+    """Return the index at which the entries from `first` on reach `max_bytes`, at most `last`, and their bytes."""
     [(lengths,)] = connection.execute(_LENGTHS, (first, last)).fetchall()
     size = 0
     for index, length in enumerate(lengths.split(b",") if lengths else (), first):

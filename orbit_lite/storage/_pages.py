@@ -51,17 +51,19 @@ _DAMAGE: Final = (_Unreadable, IndexError, ValueError, struct.error)
 
 
 class PageFile:
-    """An SQLite file that nobody writes to. A missing one has no pages. Close it at the end.
+    """Reads the rows of a possibly damaged SQLite file that nobody writes to. Close it at the end.
+
+    A missing file counts as a file without pages.
 
     Args:
-        with_wal: the transactions in its -wal file count.
+        with_wal: Whether to include the transactions in the -wal file.
 
     Attributes:
-        roots: the first page of each table and index that the schema still names.
+        roots: The first page of each table and index that the schema still names.
     """
 
     def __init__(self, path: Path, *, with_wal: bool = True) -> None:
-        """Raises OSError if a file may not be opened."""
+        """Open the file and its -wal file. Raises OSError if one of them exists but cannot be opened."""
         with ExitStack() as opened:
             self._file = opened.enter_context(_open(path))
             self._wal = opened.enter_context(_open(Path(f"{path}-wal")) if with_wal else BytesIO())
@@ -100,7 +102,7 @@ class PageFile:
         return int.from_bytes(self._page(1)[at : at + 4])
 
     def schema(self) -> Iterator[Row | None]:
-        """Like `rows`, for the table that lists all tables and indexes."""
+        """Yield the rows of the table that lists all tables and indexes, and None wherever some may be missing."""
         return self._walk(1, set(), 0)
 
     def rows(self, name: str) -> Iterator[Row | None]:
@@ -108,10 +110,11 @@ class PageFile:
         return self._walk(self.roots.get(name, 0), set(), 0)
 
     def all_rows(self, name: str, shape: tuple[type | tuple[type, ...], ...]) -> Iterator[Row | None]:
-        """Like `rows`, without those of other types than in `shape`.
+        """Yield a table's rows whose values have the types in `shape`, and None wherever some may be missing.
 
-        If a page is lost, so are the links to its children. Then the rows of this shape follow from all pages that are
-        in use and belong to no tree. Only a checksum can tell that they are of this table.
+        If a page is lost, so are the links to its children. So after a gap, this also yields the rows of this shape
+        from all pages that are in use and belong to no tree. Only a checksum can tell that such a row is from this
+        table.
         """
         has_gap = False
         for row in self.rows(name):
@@ -176,7 +179,10 @@ class PageFile:
                 yield row
 
     def _cells(self, number: int) -> list[tuple[int, Row | None]]:
-        """Return each cell's child page or 0, and its row: empty if it has none, and None if that cannot be read."""
+        """Return (child page, row) for each cell of a page.
+
+        The child page is 0 if the cell has none. The row is empty if the cell has none, and None if it cannot be read.
+        """
         page = self._page(number)
         if len(page) < self._page_bytes:
             raise _Unreadable
@@ -278,7 +284,7 @@ def _free_bytes(page: bytes, at: int) -> int:
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
-    """Return a number, and where it ends."""
+    """Decode SQLite's variable-length integer at position `at`. Return it and the position after it."""
     number = 0
     for end in range(at, at + 8):
         number = number << 7 | data[end] & 0x7F
@@ -289,7 +295,7 @@ def _varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def _values(record: bytes) -> Row:
-    """Parse a record. No store has floats, so they count as damage."""
+    """Parse the values of a row in SQLite's record format. None of our stores has floats, so they count as damage."""
     header_end, at = _varint(record, 0)
     start = header_end
     row: Row = []
@@ -313,7 +319,7 @@ def _values(record: bytes) -> Row:
 
 
 def _committed_frames(wal: IO[bytes], page_bytes: int) -> dict[int, int]:
-    """Return where a -wal file has the newest committed version of each page. It counts up to its first bad frame."""
+    """Return the position of each page's newest committed version in a -wal file. Stop at the first bad frame."""
     header = _read(wal, 0, _WAL_HEADER.size)
     if len(header) < _WAL_HEADER.size:
         return {}

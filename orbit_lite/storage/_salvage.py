@@ -1,7 +1,7 @@
-"""Reads what is intact of a Raft log that no node has open, and changes nothing.
+"""Reads the intact parts of a Raft log that no node has open, and changes nothing.
 
-An entry counts if its checksum holds, which covers the checksum of the entry before it. The log counts as complete
-only if a node would take it for that: its last state is the one in the mark.
+An entry counts as intact if its checksum matches, which covers the checksum of the entry before it. The log counts as
+complete only if a node would accept it: its last state must match the high-water mark.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ _PIECE: Final = (int, int, bytes, bytes)
 
 @dataclass
 class SalvagedLog:
-    """What a log still says.
+    """What could be read from a possibly damaged Raft log.
 
     Attributes:
-        store_id: None if it is unknown.
-        entries: the intact ones, by index.
-        last: the last index that is known to have been written.
-        committed: the last index that is known to be committed. In the log of a lone voter, that is the last one.
-        snapshot_index: the last index that the snapshot covers; 0 without a snapshot that can be read.
-        needed: for each large machine, its last entry in that snapshot.
-        problem: why writes after `last` may be missing; empty if none is.
+        store_id: The id of the store, or None if it is unknown.
+        entries: The intact entries, by index.
+        last: The last index that is known to have been written.
+        committed: The last index that is known to be committed. In the log of a lone voter, that is `last`.
+        snapshot_index: The last index that the snapshot covers; 0 without a readable snapshot.
+        needed: For each large state machine, the index of its last entry in that snapshot.
+        problem: Why writes after `last` may be missing; empty if none are.
     """
 
     store_id: str | None = None
@@ -53,7 +53,12 @@ class SalvagedLog:
 
 
 def salvage_log(folder: Path) -> SalvagedLog:
-    """Read the log in a folder, of which any file may be missing. Raises OSError; ConfigurationError if it is newer."""
+    """Read what is intact of the Raft log in a folder. Any of its files may be missing.
+
+    Raises:
+        OSError: A file cannot be opened.
+        ConfigurationError: The log has a newer format.
+    """
     log = SalvagedLog()
     with closing(PageFile(folder / DATABASE)) as file:
         if file.application == APPLICATION:
@@ -109,7 +114,7 @@ def _read_snapshot(file: PageFile, held: Held, log: SalvagedLog) -> None:
 
 
 def _rows_past(folder: Path, number: int) -> Iterator[EntryRow]:
-    """Yield the entries of the tail's writes after this one, although a write between them may be lost."""
+    """Yield the entries of the tail file's writes after write `number`, even if a write between them is lost."""
     for body, rows in unchecked_writes(folder / TAIL):
         with suppress(Damaged, TypeError):  # a damaged state may hold any type
             if load_state(body).number > number:

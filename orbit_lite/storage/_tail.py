@@ -1,13 +1,14 @@
-"""The tail: a preallocated file with the newest writes of a store, which its database does not have yet.
+"""The tail: a preallocated file with the newest writes of a Raft store, which its database does not have yet.
 
-Most writes only append entries. Here that costs one block, where a transaction costs four statements and several pages.
-The next transaction moves the tail's entries into the database, and the tail begins again at its first byte.
+Most writes only append entries. In the tail that costs one block, whereas a SQLite transaction costs four statements
+and several pages. The next transaction moves the tail's entries into the database, and the tail begins again at its
+first byte.
 
-A write is one frame: its size, a checksum, the state after it, and its entries.
+A write is one frame: its size, a checksum, the store's state after the write, and its entries.
 
-- Each frame begins a block, so a torn write damages no acknowledged one.
-- The checksum covers that of the state before, which has the write's number. So a stale frame never fits.
-- Reading ends at the first frame that does not fit. The mark tells whether that one was acknowledged.
+- Each frame begins a block, so a torn write damages no acknowledged write.
+- The checksum covers the checksum of the previous state, which has the write's number. So a stale frame never fits.
+- Reading ends at the first frame that does not fit. The high-water mark tells whether that frame was acknowledged.
 """
 
 from __future__ import annotations
@@ -31,7 +32,11 @@ _FLAGS: Final = os.O_RDWR | os.O_CREAT | BINARY
 
 
 def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:
-    """Return the last state and the entries of the writes after the database's state. Raises OSError."""
+    """Read the writes in the tail file that follow the database's `state`. Raises OSError.
+
+    Returns:
+        The state after the last of these writes, and the rows of their entries.
+    """
     content, rows, at = path.read_bytes() if path.exists() else b"", list[EntryRow](), 0
     while at + _HEAD.size <= len(content):
         size, digest = _HEAD.unpack_from(content, at)
@@ -45,7 +50,10 @@ def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:
 
 
 def unchecked_writes(path: Path) -> Iterator[tuple[bytes, list[EntryRow]]]:
-    """Yield the state and the entries of all that may be a frame, stale or damaged ones too. Raises OSError."""
+    """Yield (state, entries) for each block of the tail that looks like a write, even a stale or damaged one.
+
+    Raises OSError.
+    """
     content = path.read_bytes() if path.exists() else b""
     for at in range(0, len(content) - _HEAD.size, _BLOCK):
         size, _ = _HEAD.unpack_from(content, at)
@@ -69,7 +77,10 @@ def _in_blocks(size: int) -> int:
 
 
 class Tail:
-    """The open file. It takes no write before `wipe`. Every method raises OSError."""
+    """The open tail file, to which writes are appended before they reach the database.
+
+    It accepts no write until `wipe` has run. Every method raises OSError.
+    """
 
     def __init__(self, path: Path, rows: list[EntryRow]) -> None:
         self._path = path
@@ -79,7 +90,12 @@ class Tail:
         self.rows, self.used = rows, 0
 
     def add(self, before: bytes, state: bytes, rows: Sequence[EntryRow]) -> bool:
-        """Make a write durable, or return False if it does not fit. before: the checksum of the state before."""
+        """Append a write and make it durable. Return False, and write nothing, if it does not fit.
+
+        Args:
+            before: The checksum of the store's state before the write.
+            state: The store's state after the write.
+        """
         parts = [state, b"\n"]  # JSON has no line break
         for index, term, timestamp_ms, command, digest in rows:
             parts += _ROW.pack(index, term, timestamp_ms, len(command), digest), command

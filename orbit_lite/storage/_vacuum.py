@@ -17,9 +17,10 @@ _HARMLESS: Final = {13, 14}
 
 
 def vacuum(connection: sqlite3.Connection, path: Path) -> str:
-    """Rewrite the file and empty its -wal file. Return why that was not possible, or "". Raises sqlite3.Error, OSError.
+    """Rewrite a SQLite file, and empty its -wal file. Return why that was not possible, or an empty string.
 
-    The rows go through a temporary file of SQLite's and then through the -wal file, so the rewrite is atomic.
+    The rows go through a temporary file of SQLite's and then through the -wal file, so the rewrite is atomic. Raises
+    sqlite3.Error, OSError.
     """
 
     def pragma(text: str) -> int:

@@ -1,7 +1,7 @@
-"""What each kind of write does to the rows and the state. Each function continues a `Transaction`.
+"""The kinds of writes to a Raft store. Each function changes the rows and the state within an open `Transaction`.
 
-They raise InternalError or ParseError for invalid input, and Damaged for rows that differ from what was written; the
-transaction is rolled back then.
+The functions raise InternalError or ParseError for invalid input, and Damaged for rows that differ from what was
+written. The transaction is then rolled back.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ __all__ = ["append", "checksum_at", "drop_before", "install", "put_snapshot", "r
 
 
 def append(transaction: Transaction, entries: Sequence[LogEntry]) -> None:
-    """Append the entries, replacing everything from the first one's index on."""
+    """Append entries to the log, replacing all stored entries from the first new index on."""
     state, first = transaction.state, entries[0].index
     if not state.base < first <= state.last + 1:
         raise InternalError(f"entry {first} does not join the log {state.base + 1}..{state.last}")
@@ -33,7 +33,11 @@ def append(transaction: Transaction, entries: Sequence[LogEntry]) -> None:
 
 
 def _rows_of(entries: Sequence[LogEntry], before: bytes) -> list[EntryRow]:
-    """Return the rows of consecutive entries. before: the checksum of the entry before them."""
+    """Encode consecutive log entries as rows with chained checksums.
+
+    Args:
+        before: The checksum of the entry before them.
+    """
     rows: list[EntryRow] = []
     for entry in entries:
         if rows and entry.index != rows[-1][0] + 1:
@@ -44,7 +48,7 @@ def _rows_of(entries: Sequence[LogEntry], before: bytes) -> list[EntryRow]:
 
 
 def receive(transaction: Transaction, chunk: SnapshotChunk) -> None:
-    """Continue the incoming snapshot. Offset 0 begins a new one and drops any other."""
+    """Store the next chunk of the leader's snapshot. Offset 0 begins a new snapshot, and drops an unfinished one."""
     state, connection = transaction.state, transaction.connection
     held = state.incoming
     if chunk.offset == 0:
@@ -61,9 +65,9 @@ def receive(transaction: Transaction, chunk: SnapshotChunk) -> None:
 
 
 def install(transaction: Transaction, meta: SnapshotMeta) -> bool:
-    """Replace the old snapshot and the log with the incoming snapshot.
+    """Replace the old snapshot and the log with the received snapshot, and return True.
 
-    If it is not the one that meta describes, drop it and return False.
+    If the received bytes are not the snapshot that `meta` describes, drop them and return False.
     """
     state, connection = transaction.state, transaction.connection
     held = state.incoming
@@ -81,7 +85,7 @@ def install(transaction: Transaction, meta: SnapshotMeta) -> bool:
 
 
 def put_snapshot(transaction: Transaction, held: Held) -> None:
-    """Replace the old snapshot with one whose pieces are already stored."""
+    """Make `held`, whose pieces are already stored, the store's snapshot, and delete the old snapshot."""
     state = transaction.state
     if state.snapshot is not None:
         snapshots.drop(transaction.connection, state.snapshot.number)
@@ -108,7 +112,7 @@ def _empty_log(transaction: Transaction, index: int) -> None:
 
 
 def checksum_at(connection: sqlite3.Connection, state: State, index: int) -> bytes:
-    """Return the checksum of the chain up to this entry, or up to the start of the log."""
+    """Return the chained checksum of the log up to the entry `index`, which may be the last dropped entry."""
     if index == state.last:
         return state.last_checksum
     if index == state.base:

@@ -1,7 +1,7 @@
-"""Reads and checks all of a store.
+"""Reads and checks the whole content of a Raft store.
 
-Entries form a chain: the checksum of each covers the previous one, and the state has the checksums of both ends. So a
-row that was changed, moved, removed or replaced with an older one is noticed anywhere in the log.
+Entries form a chain: each entry's checksum covers that of the previous entry, and the state has the checksums of both
+ends. So a row that was changed, moved, removed or replaced with an older row is noticed anywhere in the log.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from orbit_lite.storage.snapshots import is_whole, pieces
 
 __all__ = ["load"]
 
-#: Below the index of every row, so that one which should not be there is noticed.
+#: Below the index of every row, so that a row which should not be there is noticed.
 _BEFORE_ALL = -(1 << 63)
 
 
 def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
-    """Return everything in the store, except the entries that it only keeps for others.
+    """Check and return everything in a Raft store, except the old entries that it keeps only for other members.
 
     Raises StoreCorrupt, StoreFailed.
     """

@@ -1,29 +1,29 @@
-"""The SQLite file of a store: creating, checking and opening it, and durable transactions.
+"""The SQLite file of a Raft store: how it is created, checked and opened, and its durable transactions.
 
-Each node has one directory: `raft.db` with SQLite's -wal file, `tail` (_tail.py), `mark` (mark.py),
-`lock` (files.py).
+Each node has one directory. It has `raft.db` with SQLite's -wal file, `tail` with the newest writes (_tail.py), `mark`
+with the high-water mark, which is the number of the last write (mark.py), and `lock` (files.py).
 
-**What a write costs.** Two syncs, one after the other: the commit's, which every caller waits for, and the mark's,
-which only the next write waits for.
+**What a write costs.** Two syncs, one after the other. Every caller waits for the sync of the commit. Only the next
+write waits for the sync of the high-water mark.
 
-One sync is not enough: a file whose end is damaged then looks like a file that never had that end. A mark inside the
-database is lost with the database. A mark that is not synced is lost in the same power failure. A mark that is written
-before or beside the commit cannot tell a lost write from an unfinished one.
+One sync is not enough: a file whose end is damaged then looks like a file that never had that end. A high-water mark
+inside the database is lost with the database. If it is not synced, it is lost in the same power failure. If it is
+written before or beside the commit, it cannot tell a lost write from an unfinished write.
 
-So there is a second sync, and it is cheap: it overwrites the mark in place, which needs no file-system journal, and 64
-entries share it. No answer waits for it (`settle`). The end of a file is damaged by the write that follows, and that
-write begins only when the mark of the previous one is durable. One gap remains, for the last write: its loss goes
-unnoticed if the power fails within the tenths of a millisecond before its mark is synced, *and* the synced part of the
-file is damaged at the same time.
+So there is a second sync, and it is cheap: it overwrites the high-water mark in place, which needs no file-system
+journal, and 64 entries share it. No answer waits for it (`settle`). The end of a file is damaged by the write that
+follows, and that write begins only when the previous high-water mark is durable. One gap remains, for the last write.
+Its loss goes unnoticed if the power fails within the tenths of a millisecond before its high-water mark is synced,
+*and* the synced part of the file is damaged at the same time.
 
 **After a crash**, the content of the -wal file may never have reached the disk. It is made durable before the store is
-used. Otherwise the next process would acknowledge an entry that this one never synced.
+used. Otherwise the next process would acknowledge an entry that the crashed process never synced.
 
-**A damaged store is not touched.** It is checked through a read-only connection, because closing the last writable one
-moves the rest of the -wal file into the database and deletes it. SQLite never sees an empty database, because it would
-delete the -wal file beside it. The page structure is checked before anything is written (`quick_check`, 30 ms for 80
-MB), because a page that belongs to two trees looks sound until one of them is written. The rows are checked when they
-are loaded.
+**A damaged store is not touched.** It is checked through a read-only connection, because closing the last writable
+connection moves the rest of the -wal file into the database and deletes it. SQLite never sees an empty database,
+because it would delete the -wal file beside it. The page structure is checked before anything is written
+(`quick_check`, 30 ms for 80 MB), because a page that belongs to two trees looks sound until one of them is written. The
+rows are checked when they are loaded.
 
 This module makes the checkpoints itself, because SQLite ignores it when they fail.
 """
@@ -68,7 +68,7 @@ DATABASE: Final = "raft.db"
 MARK: Final = "mark"
 TAIL: Final = "tail"
 LOCK: Final = "lock"
-#: A backup file with states of large machines, from the making of the store until the machines have them.
+#: After a restore, this backup file has the states of the large state machines, until the machines have loaded them.
 STATES: Final = "restored"
 
 #: "ORBT" in SQLite's header, for `file` and for people who open the wrong file.
@@ -97,7 +97,7 @@ _PRAGMAS: Final = (
 )
 _CHECKPOINT_BYTES: Final = 4 << 20  # size of the -wal file, roughly; SQLite's own default
 _ROWS_AT_ONCE: Final = 64  # beside a busy event loop, each statement may wait 5 ms for the GIL
-#: Fewer rows are filled up with zeros. A statement for each number would keep a copy of its last values in memory.
+#: Smaller batches are padded with zeros. A statement for each batch size would keep its last values in memory.
 _PLACES: Final = ",".join(["(?,?,?,?,?)"] * _ROWS_AT_ONCE)
 _INSERT_MANY: Final = f"INSERT INTO entries SELECT * FROM (VALUES {_PLACES}) WHERE column1"  # noqa: S608
 _WRITE_BYTES: Final = 16 << 10  # what a write adds to it besides its data, because it writes whole pages
@@ -118,7 +118,12 @@ _SHORT_READ: Final = 522  # IOERR_SHORT_READ: the file ends too early
 
 @dataclass(slots=True)
 class Transaction:
-    """state: what holds after the transaction; assign a changed copy. data_bytes: written so far, roughly."""
+    """An open write to a Raft store.
+
+    Attributes:
+        state: The store's state after the transaction. To change it, assign a changed copy.
+        data_bytes: Roughly how many bytes the transaction has written so far.
+    """
 
     connection: sqlite3.Connection
     state: State
@@ -134,7 +139,7 @@ class Transaction:
 
 
 def exists(folder: Path) -> bool:
-    """Return whether there is a store, or remains of one. A creation that a crash interrupted does not count."""
+    """Return whether a folder has a Raft store, or remains of one. An interrupted creation does not count."""
     if any((folder / name).exists() for name in (DATABASE, f"{DATABASE}-wal", TAIL)):
         return True
     if not (folder / MARK).exists():
@@ -144,9 +149,13 @@ def exists(folder: Path) -> bool:
 
 
 def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], None]) -> None:
-    """Create a store where none `exists`, completely or not at all; the caller holds the lock.
+    """Create the files of a Raft store, completely or not at all. The caller holds the lock, and no store `exists`.
 
-    fill: writes its initial content. Raises StoreFailed, and what `fill` raises.
+    Args:
+        fill: Writes the store's initial content. Its exceptions propagate.
+
+    Raises:
+        StoreFailed: The files cannot be written.
     """
     path, draft = folder / DATABASE, folder / f"{DATABASE}.new"
     try:
@@ -174,9 +183,11 @@ def create_files(folder: Path, store_id: bytes, fill: Callable[[Transaction], No
 
 @contextmanager
 def read_only(folder: Path) -> Iterator[tuple[sqlite3.Connection, State]]:
-    """Open a connection that changes nothing, and check the state against the mark: it has every acknowledged write.
+    """Open a Raft store read-only, and yield the connection and the state. The caller holds the lock.
 
-    The caller holds the lock. Raises StoreCorrupt, StoreFailed, StoreLocked; ConfigurationError for a newer format.
+    It first checks against the high-water mark that the store has every acknowledged write.
+
+    Raises StoreCorrupt, StoreFailed, StoreLocked; ConfigurationError for a newer format.
     """
     path = folder / DATABASE
     with reading(folder):
@@ -239,10 +250,15 @@ def _checked_state(folder: Path, connection: sqlite3.Connection) -> State:
 
 
 class Database:
-    """The open and locked files of a store. state: the durable one. lock: protects the connection."""
+    """The open and locked files of a Raft store, with its durable transactions.
+
+    Attributes:
+        state: The store's state after the last durable write.
+        lock: Protects the connection from concurrent threads.
+    """
 
     def __init__(self, folder: Path, connection: sqlite3.Connection, mark: Mark, lock: Lock, state: State) -> None:
-        """Use `open` instead."""
+        """Wrap files that are already open and checked. Callers use `Database.open` instead."""
         self.folder = folder
         self.connection = connection
         self.state = state
@@ -279,8 +295,8 @@ class Database:
 
     def _prepare(self) -> None:
         for pragma in _PRAGMAS:
-            self.connection.execute(f"PRAGMA {pragma}").fetchall()  # PyPy: a statement that is not run to its end …
-        self._mark.sync()  # the mark of a killed process may not be durable
+            self.connection.execute(f"PRAGMA {pragma}").fetchall()  # on PyPy, an unread statement stays open
+        self._mark.sync()  # the high-water mark of a killed process may not be durable
         self._checkpoint("TRUNCATE")  # make durable what a crash left in the -wal file
         if self._mark.number != self.state.number:
             self._mark.note(self.state.number, self.state.store_id, self._digest)
@@ -288,14 +304,14 @@ class Database:
         self._wipe_tail()
 
     def _add_tail(self) -> None:
-        """Give the store a tail, for good: release 0.2.0 then refuses it. Raises as `transaction` does."""
+        """Add a tail file for fast appends. Release 0.2.0 then refuses the store. Raises as `transaction` does."""
         with self.transaction() as transaction:
             transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
             self._tail = Tail(self.folder / TAIL, [])
         self._wipe_tail()
 
     def _move_tail(self) -> None:
-        """Let the database have all writes. Raises as `transaction` does."""
+        """Move the writes in the tail file into the database. Raises as `transaction` does."""
         if self._tail is not None and self._tail.used:
             with self.transaction():
                 pass
@@ -311,7 +327,7 @@ class Database:
                 self._fail(error)
 
     def _append(self, rows: Sequence[EntryRow], hard_state: HardState) -> None:
-        """Write entries that follow the last one, to the tail if they fit. Otherwise like `transaction`."""
+        """Append entries durably: to the tail file if they fit, or else by a `transaction`, whose rules apply."""
         with self.lock:
             self.check()
             if not self._is_settled:
@@ -334,7 +350,7 @@ class Database:
                 transaction.state = state
 
     def _note(self, state: State, digest: bytes) -> None:
-        """Take a state that has become durable."""
+        """Adopt a state that has become durable, and write its high-water mark, which `settle` syncs later."""
         self._is_settled = False
         self._mark.note(state.number, state.store_id, digest)
         self.state, self._digest = state, digest
@@ -354,11 +370,17 @@ class Database:
 
     @contextmanager
     def transaction(self, **changes: Any) -> Iterator[Transaction]:
-        """Make everything written inside durable at the end, and `state` with these changes. Call `settle` next.
+        """Open a transaction that commits durably when the block ends. Call `settle` next.
 
-        An exception from inside rolls it back. When the disk or SQLite fails, this raises StoreFailed, or StoreCorrupt
-        for damage, and refuses all further writes: nobody knows what a failed sync has written, and a second sync may
-        succeed without writing anything.
+        An exception in the block rolls the transaction back. After a failure of the disk or of SQLite, all further
+        writes are refused: nobody knows what a failed sync has written, and a second sync may succeed without writing.
+
+        Args:
+            changes: New values for fields of the store's `state`.
+
+        Raises:
+            StoreFailed: The disk or SQLite has failed.
+            StoreCorrupt: The file is damaged.
         """
         with self.lock:
             self.settle()
@@ -391,7 +413,10 @@ class Database:
             self._wal_bytes += transaction.data_bytes + _WRITE_BYTES
 
     def settle(self) -> None:
-        """Finish the part of the last write that no caller waits for. Raises StoreFailed as a write does."""
+        """Finish the last write: sync its high-water mark, and make a checkpoint if one is due.
+
+        No caller waits for this part of a write. Raises StoreFailed as a write does.
+        """
         with self.lock:
             self.check()
             if self._is_settled:
@@ -421,7 +446,7 @@ class Database:
                 raise
 
     def _vacuum(self) -> str:
-        """See `vacuum`. Raises as `transaction` does."""
+        """Rewrite the file without deleted data. Return what prevented that, or "". Raises as `transaction` does."""
         with self.lock:
             self._wipe_tail()
             self.settle()
@@ -453,7 +478,10 @@ class Database:
         raise StoreFailed(reason) from error
 
     def close(self) -> None:
-        """Settle, then release the files and the lock. Idempotent. Raises StoreFailed if settling fails."""
+        """Finish the last write, then release the files and the lock. A second call has no effect.
+
+        Raises StoreFailed if the write cannot be finished.
+        """
         if not self._is_closed:
             try:
                 self.close_files()
@@ -461,7 +489,7 @@ class Database:
                 self._lock.release()
 
     def close_files(self) -> None:
-        """Like `close`, but keep the lock."""
+        """Finish the last write and close the files, as `close` does, but keep the directory locked."""
         with self.lock:
             try:
                 if self.is_usable:
@@ -481,9 +509,15 @@ class Database:
 
 
 def lock_folder(folder: Path, *, make: bool) -> Lock:
-    """Lock a store's directory. make: create it if it is missing.
+    """Lock a Raft store's directory, so that no other process or node opens it.
 
-    Raises StoreLocked, StoreFailed; ConfigurationError when the directory is missing and `make` is False.
+    Args:
+        make: Whether to create the directory if it is missing.
+
+    Raises:
+        StoreLocked: The store is open elsewhere.
+        StoreFailed: The directory or its lock file cannot be made.
+        ConfigurationError: The directory is missing, and `make` is False.
     """
     if not make and not folder.is_dir():
         raise ConfigurationError(f"{folder}: there is no store")
@@ -507,7 +541,7 @@ def _connect(path: Path, query: str = "") -> sqlite3.Connection:
 
 @contextmanager
 def reading(folder: Path) -> Iterator[None]:
-    """Translate errors of reading. Raises StoreCorrupt, StoreFailed, StoreLocked."""
+    """Translate the errors of reading a store within the block into StoreCorrupt, StoreFailed or StoreLocked."""
     try:
         yield
     except OSError as error:

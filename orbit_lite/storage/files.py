@@ -20,14 +20,17 @@ __all__ = ["Lock", "make_directory", "replacing", "sync", "sync_directory"]
 
 
 class Lock:
-    """An exclusive lock, held until `release` or the end of the process. A forked child does not hold it.
+    """An exclusive lock on a file, held until `release` or the end of the process. A forked child does not hold it.
 
     It uses flock, not fcntl's record locks: those would let the same process in twice, and vanish when any descriptor
     of the file is closed.
+
+    Args:
+        is_writable: Whether to open the file for writing, and create it if it is missing.
     """
 
     def __init__(self, path: Path, *, is_writable: bool = True) -> None:
-        """Take the lock. is_writable: create its file if need be. Raises StoreLocked, StoreFailed."""
+        """Take the lock without waiting. Raises StoreLocked if it is taken, and StoreFailed for other errors."""
         with as_store_failure(path), ExitStack() as opened:
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT if is_writable else os.O_RDONLY, 0o600)
             keep_private(self._descriptor)
@@ -45,7 +48,7 @@ class Lock:
 
 @contextmanager
 def as_store_failure(path: object) -> Iterator[None]:
-    """Raise an error of the system as StoreFailed."""
+    """Convert an OSError within the block to a StoreFailed that names `path`."""
     try:
         yield
     except OrbitError:

@@ -1,15 +1,15 @@
-"""The high-water mark: the number of the last write, kept outside the database.
+"""Detects that a Raft store has lost its last writes, by a high-water mark: the last write's number, in its own file.
 
 SQLite silently drops everything after a damaged frame of its write-ahead log. If a -wal file is removed, an older but
 intact database remains. So each write has a number, which the database stores with a checksum of the state. Once the
-database is durable, both are copied to the mark, durably, before the next write begins. Numbers count writes, not
-entries, so truncating the log does not lower them.
+database is durable, both are copied to the high-water mark, durably, before the next write begins. Numbers count
+writes, not entries, so truncating the log does not lower them.
 
-Two records alternate, by the parity of the number, each in its own block. At opening they mean:
+The file has two records, each in its own block, which alternate by the parity of the number. At opening they mean:
 
 ====================  ====================================================================================
 both intact           The higher number n may have been acknowledged. The database must be at n, with the
-                      state whose checksum was noted, or at n + 1 if the system failed before that mark.
+                      state whose checksum was noted, or at n + 1 if the system failed before noting that.
 one intact, at n      The other was torn while n + 1 was written, when the database was durable already,
                       or it was damaged. The database must be at n + 1, so that no lost write stays hidden.
 none intact           Nothing is known, so nothing can be trusted.
@@ -39,9 +39,10 @@ _BLOCK: Final = 4096  # no disk writes less at once, so a torn write never damag
 
 
 class Mark:
-    """The open mark file. records: (number, store id, checksum of the state) by slot; None for a damaged record.
+    """The open file of the high-water mark, which has the number of a store's last write. Every method raises OSError.
 
-    Every method raises OSError.
+    Attributes:
+        records: The file's two records, each as (number, store id, checksum of the state), or None if it is damaged.
     """
 
     def __init__(self, path: Path, *, is_writable: bool = True) -> None:
@@ -51,23 +52,29 @@ class Mark:
 
     @classmethod
     def create(cls, path: Path, store_id: bytes) -> None:
-        """Note that a store is being created. Both blocks are allocated now, so later writes never change the size."""
+        """Create the file with number 0, for a store that is being created.
+
+        Both blocks are allocated now, so later writes never change the file's size.
+        """
         draft = path.with_name(path.name + ".new")
         draft.write_bytes(_dump(0, store_id, bytes(8)).ljust(2 * _BLOCK, b"\0"))
         put_in_place(draft, path)
 
     @property
     def number(self) -> int | None:
-        """The highest number that can be read."""
+        """The highest write number in the file's intact records; None if both are damaged."""
         return max((record[0] for record in self.records if record is not None), default=None)
 
     @property
     def store_id(self) -> bytes | None:
-        """The store to which the mark belongs, if a record can be read."""
+        """The id of the store to which the high-water mark belongs; None if both records are damaged."""
         return next((record[1] for record in self.records if record is not None), None)
 
     def note(self, number: int, store_id: bytes, checksum: bytes) -> None:
-        """Note a write that the database holds durably; call `sync` next. After an OSError the old mark may remain."""
+        """Advance the high-water mark to a write that is durable in the database. Call `sync` next.
+
+        After an OSError the old high-water mark may remain.
+        """
         record, slot = _dump(number, store_id, checksum), number % 2
         os.lseek(self._descriptor, slot * _BLOCK, os.SEEK_SET)
         if os.write(self._descriptor, record) != len(record):
@@ -75,7 +82,7 @@ class Mark:
         self.records[slot] = (number, store_id, checksum)
 
     def sync(self) -> None:
-        """Make the note durable."""
+        """Make the high-water mark durable."""
         sync(self._descriptor)
 
     def close(self) -> None:
@@ -83,7 +90,11 @@ class Mark:
 
 
 def problem_with(mark: Mark, number: int, store_id: bytes, checksum: bytes) -> str | None:
-    """Return why a database at `number` cannot be trusted, or None if it has every acknowledged write."""
+    """Compare a database's last write with the high-water mark.
+
+    Returns:
+        Why the database cannot be trusted, or None if it has every acknowledged write.
+    """
     whole = [record for record in mark.records if record is not None]
     if not whole:
         return "its mark cannot be read, so nobody knows whether it is complete"

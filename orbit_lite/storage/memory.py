@@ -14,7 +14,12 @@ __all__ = ["MemoryLogStore"]
 
 
 class MemoryLogStore:
-    """A LogStore. store_id: use another one for a node that has lost its store. stored: the initial content."""
+    """A LogStore that keeps the Raft log in memory, and loses it with the process.
+
+    Args:
+        store_id: The store's id. Choose a new id for a node that has lost its previous store.
+        stored: The initial content, without a snapshot.
+    """
 
     def __init__(self, store_id: str = "memory", stored: Stored = Stored()) -> None:  # noqa: B008  (frozen)
         if stored.snapshot is not None or stored.incoming is not None:

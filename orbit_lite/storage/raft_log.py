@@ -1,10 +1,12 @@
 """The Raft log in SQLite. Acknowledged data survives any crash, or opening the store says what is wrong.
 
-database.py has the files and the cost of a write, mark.py notices a lost end, contents.py notices changed rows,
-changes.py has the kinds of writes, rows.py the format of values; recovery.py is for operators.
+- database.py has the files, and explains the cost of a write.
+- mark.py notices lost writes at the end, and contents.py notices changed rows.
+- changes.py has the kinds of writes, and rows.py the format of values.
+- recovery.py has the repairs for operators.
 
-The database reuses the pages of dropped entries and snapshot pieces. So its size is limited by its largest content at
-one time, which is the log and at most three snapshots (old, new and incoming), and does not grow with history. It
+The database reuses the pages of dropped entries and snapshot pieces. So its size does not grow with history. It is
+limited by the largest content at one time: the log and at most three snapshots (old, new and incoming). The file
 shrinks after it has kept many entries for another member (_kept.py).
 """
 
@@ -39,15 +41,19 @@ from orbit_lite.storage.rows import Held
 
 __all__ = ["SqliteLogStore", "create_store"]
 
-#: Most bytes in use with which the file is rewritten after it has kept entries. Writes wait for that.
+#: After kept entries are dropped, the file is rewritten only if at most so many bytes are in use, since writes wait.
 _MAX_REWRITTEN_BYTES = 64 << 20
-#: Fewest unused bytes for which that is done.
+#: It is also rewritten only if at least so many bytes are unused.
 _MIN_UNUSED_BYTES = 128 << 20
 
 
 @dataclass(slots=True)
 class _Draft:
-    """A snapshot of our own state that is being written. number: identifies its rows."""
+    """A snapshot of this node's own state that is still being written.
+
+    Attributes:
+        number: Identifies its rows in the table `pieces`.
+    """
 
     number: int
     size: int = 0
@@ -55,14 +61,17 @@ class _Draft:
 
 
 class SqliteLogStore:
-    """A LogStore in a directory. Create it with `open`. Any thread may use it, one at a time."""
+    """A LogStore that keeps the Raft log and its snapshots in a directory, in SQLite.
+
+    Create it with `open`. Any thread may use it, one at a time.
+    """
 
     def __init__(self, database: Database) -> None:
-        """Use `open` instead."""
+        """Wrap a database that is already open. Callers use `SqliteLogStore.open` instead."""
         self.directory = database.folder
         self._database = database
         self._life = ""
-        #: Tells whether the way back to release 0.2.0 has ended anyway.
+        #: Returns whether a downgrade to release 0.2.0, which refuses a tail file, is impossible anyway.
         self._may_have_tail: Callable[[], bool] = lambda: False
         self._draft: _Draft | None = None
 
@@ -70,11 +79,16 @@ class SqliteLogStore:
 
     @classmethod
     def open(cls, directory: str | os.PathLike[str], *, create: bool = True) -> Self:
-        """Open the store in a directory, or create an empty one.
+        """Open the store in a directory, or create an empty store.
 
-        create: False refuses to create one. Raises StoreLocked when it is open elsewhere; StoreCorrupt when it is not
-        what was written, or lacks acknowledged writes; StoreFailed when the system cannot open it; ConfigurationError
-        when there is none and none may be created, or when its format is newer than this program.
+        Args:
+            create: Whether to create a store if there is none.
+
+        Raises:
+            StoreLocked: The store is open elsewhere.
+            StoreCorrupt: The store is not what was written, or lacks acknowledged writes.
+            StoreFailed: The system cannot open the store.
+            ConfigurationError: There is no store and `create` is False, or the format is newer than this program.
         """
         folder = Path(directory)
         with ExitStack() as undo:
@@ -95,17 +109,26 @@ class SqliteLogStore:
 
     @classmethod
     def initialise(cls, directory: str | os.PathLike[str], stored: Stored) -> None:
-        """Create a store that begins with `stored`, completely or not at all; then `open` it.
+        """Create a store with initial content, completely or not at all. Call `open` afterwards.
 
-        stored: without snapshots, such as `bootstrap_state` returns; its entries begin at index 1. Raises
-        ConfigurationError when there is a store already, StoreLocked, StoreFailed, InternalError.
+        Args:
+            stored: The content, such as `bootstrap_state` returns. It has no snapshot, and its entries begin at 1.
+
+        Raises:
+            ConfigurationError: The directory already has a store.
+            StoreLocked: The directory is open elsewhere.
+            StoreFailed: The files cannot be written.
+            InternalError: The content is not as described above.
         """
         if stored.snapshot is not None or stored.incoming is not None:
             raise InternalError("only import_snapshot makes a store that begins with a snapshot")
         create_store(Path(directory), stored, ())
 
     def _begin_life(self) -> None:
-        """Count this opening, durably: a copy that was made earlier will have this number or a smaller one."""
+        """Begin a new incarnation: durably count this opening, so that peers can recognize an older copy of the store.
+
+        A copy that was made earlier will get the same number or a smaller one.
+        """
         if (before := self._database.state.lives) is None:
             return
         with self._database.transaction() as transaction:
@@ -119,7 +142,10 @@ class SqliteLogStore:
         return self._database.state.lives is None
 
     def _leave_first_release(self) -> None:
-        """Make release f0ac31c refuse the store. Lives begin at the next opening: peers know this one without."""
+        """Upgrade the store's format, so that release f0ac31c refuses it.
+
+        Incarnations are counted only from the next opening, because peers know the present one without a number.
+        """
         with self._database.transaction() as transaction:
             transaction.connection.execute("PRAGMA user_version=2").fetchall()
             transaction.state = transaction.state._replace(lives=0)
@@ -248,7 +274,10 @@ class SqliteLogStore:
         return self._database.state.base + 1
 
     def _write_snapshot_keeping(self, meta: SnapshotMeta, *, first_index: int) -> None:
-        """See `KeepingStore`, also for the next three."""
+        """Replace the older snapshot with the draft, but keep the entries before `first_index` for other members.
+
+        This and the next three methods implement `KeepingStore`.
+        """
         self._put_draft(meta, first_index, _kept.keep_before)
 
     def _read_kept(self, first: int, last: int, max_bytes: int) -> Sequence[LogEntry]:
@@ -272,7 +301,7 @@ class SqliteLogStore:
             return LogSpace(used, shutil.disk_usage(self.directory).free + used + unused)
 
     def _file_bytes(self) -> tuple[int, int]:
-        """Return the bytes of the database's pages that are in use, and of the others."""
+        """Return the bytes of the database's used pages, and the bytes of its free pages."""
         query = "SELECT * FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
         with self._database.lock, reading(self.directory):
             self._database.check()
@@ -303,11 +332,18 @@ def create_store(
     prepare: Callable[[], None] | None = None,
     store_id: bytes | None = None,
 ) -> None:
-    """Create a store that begins with `stored`, completely or not at all. data: the bytes of its snapshot.
+    """Create a Raft store that begins with `stored`, completely or not at all.
 
-    prepare: writes other files, before the store exists. store_id: for files that must know it; by default a new one.
+    Args:
+        data: The bytes of the snapshot in `stored`.
+        prepare: Writes other files, before the store exists.
+        store_id: The store's id, if those files must know it. By default a new id is drawn.
 
-    Raises ConfigurationError when there is a store already, StoreLocked, StoreFailed, InternalError.
+    Raises:
+        ConfigurationError: The folder already has a store.
+        StoreLocked: The folder is open elsewhere.
+        StoreFailed: The files cannot be written.
+        InternalError: The content is inconsistent.
     """
 
     def fill(transaction: Transaction) -> None:

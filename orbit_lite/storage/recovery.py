@@ -1,6 +1,6 @@
 """Repairs the store of a stopped node whose cluster can elect no leader any more.
 
-The last resort: one node continues alone after a majority of its cluster is lost for good.
+`recover_unsafe` is the last resort: one node continues alone after a majority of its cluster is lost for good.
 
 Raft cannot promise anything here. Entries that this node never received are lost, even if they were acknowledged to
 clients. Entries that it received but did not know to be committed become committed, even if other nodes replaced them.
@@ -34,19 +34,26 @@ from orbit_lite.storage.refounding import begun_anew, last_term, latest_configur
 
 __all__ = ["RecoveryReport", "TermReport", "lower_term", "recover_unsafe"]
 
-#: Distance from the last term in the log. Another node's log may end in a later term, by the number of elections
-#: without a leader in between: fewer than this.
+#: How far above the log's last term a lowered term is set. Another node's log may end in a later term, by the number
+#: of elections without a leader in between. There are fewer such elections than this.
 _MARGIN: Final = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryReport:
-    """What a recovery does, or did.
+    """What an unsafe recovery of a Raft store would do, or has done.
 
-    before: the stored hard state. last_index, last_term: the end of the stored log. assumed: indices that were not
-    known to be committed, and count as committed now. former: the old membership, or None if unknown. configuration:
-    the new one, which an entry at `index` puts in force in `term`. left_out: former members that are not in it.
-    is_done: False for a dry run.
+    Attributes:
+        before: The hard state that the store had.
+        last_index: The index of the stored log's last entry.
+        last_term: The term of that entry.
+        assumed: The indices that were not known to be committed, and count as committed now.
+        former: The old membership, or None if it is unknown.
+        configuration: The new membership.
+        term: The term of the entry that puts the new membership in force.
+        index: The index of that entry.
+        left_out: The former members that are not in the new membership.
+        is_done: False for a dry run.
     """
 
     before: HardState
@@ -61,7 +68,7 @@ class RecoveryReport:
     is_done: bool
 
     def risks(self) -> Iterator[str]:
-        """Yield what may be lost, one sentence each, for people."""
+        """Yield one sentence for the operator about each thing that the recovery may lose or requires."""
         yield (
             f"entries after {self.last_index} (term {self.last_term}) that other nodes acknowledged are lost; nobody "
             "knows whether there were any"
@@ -87,13 +94,19 @@ def recover_unsafe(
 ) -> RecoveryReport:
     """Let this store's node lead alone, in a new cluster that begins with everything in the store.
 
-    Choose the store with the highest `last_term`, and among those the highest `last_index`: it has the most. Keep a
-    copy of its directory. configuration: this node as the only voter, under a new cluster id; add other nodes later, to
-    the running cluster. dry_run: only report.
+    Choose the store with the highest `last_term`, and among those the highest `last_index`: it has the most data. Keep
+    a copy of its directory. After an error or a crash the store is unchanged.
 
-    Raises StoreLocked while a node has the store open, StoreCorrupt, StoreFailed; ConfigurationError when there is no
-    store, when it is empty, or when the configuration is not as above. After an error or a crash the store is
-    unchanged.
+    Args:
+        configuration: This node as the only voter, under a new cluster id. Add other nodes later, to the running
+            cluster.
+        dry_run: Whether to only report, and change nothing.
+
+    Raises:
+        StoreLocked: A node has the store open.
+        StoreCorrupt: The store is damaged.
+        StoreFailed: The system cannot read or write the store.
+        ConfigurationError: There is no store, it is empty, or the configuration is not as described above.
     """
     return recover_store(Path(directory), configuration, None, dry_run=dry_run)
 
@@ -101,7 +114,12 @@ def recover_unsafe(
 def recover_store(
     folder: Path, configuration: Configuration, commands: Sequence[LiteCommand] | None, *, dry_run: bool
 ) -> RecoveryReport:
-    """See `recover_unsafe`. commands: the new cluster's first entries, from a caller that has checked the id."""
+    """Turn a store into the beginning of a new cluster with one voter; see `recover_unsafe`.
+
+    Args:
+        commands: The new cluster's first entries. A caller that passes a sequence has checked the cluster id itself.
+            With None, the id must differ from the old cluster's.
+    """
     if len(configuration.voters) != 1:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it must have one voter, this node")
     if dry_run:
@@ -157,13 +175,19 @@ def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
 
 
 def _common(one: tuple[LogEntry, ...], other: tuple[LogEntry, ...]) -> int:
-    """Return how many entries at the beginning are the same."""
+    """Return the length of the common prefix of two logs."""
     return next((at for at, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), len(one))
 
 
 @dataclass(frozen=True, slots=True)
 class TermReport:
-    """before: the store's old term. last_term: the term in which the log ends. term: the store's new term."""
+    """The result of `lower_term`.
+
+    Attributes:
+        before: The store's old term.
+        last_term: The term in which its log ends.
+        term: The store's new term.
+    """
 
     before: int
     last_term: int
@@ -171,11 +195,15 @@ class TermReport:
 
 
 def lower_term(directory: str | os.PathLike[str]) -> TermReport:
-    """Lower a store's term if no election can have reached it. All nodes of the cluster must be stopped.
+    """Lower a store's term if it is too high for any election to have reached. All nodes must be stopped.
 
-    Raises ConfigurationError when the term is plausible, or when the log has such terms: then somebody led in them.
-    Raises StoreLocked while a node has the store open, StoreCorrupt, StoreFailed. After an error the store is
-    unchanged.
+    After an error the store is unchanged.
+
+    Raises:
+        ConfigurationError: The term is plausible. Or the log has entries of such high terms, so some node led in them.
+        StoreLocked: A node has the store open.
+        StoreCorrupt: The store is damaged.
+        StoreFailed: The system cannot read or write the store.
     """
     with changing(Path(directory)) as (stored, database):
         report = _lowered(stored)

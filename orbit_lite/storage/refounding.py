@@ -1,4 +1,4 @@
-"""The membership that a store knows, and how its content becomes the beginning of another cluster."""
+"""Finds the latest membership in a Raft store, and turns the store's content into the beginning of a new cluster."""
 
 from __future__ import annotations
 
@@ -28,11 +28,16 @@ def latest_configuration(snapshot: SnapshotMeta | None, entries: Iterable[LogEnt
 
 
 def begun_anew(stored: Stored, configuration: Configuration, commands: Iterable[LiteCommand] = ()) -> Stored:
-    """Return the same state as the beginning of a cluster with this membership.
+    """Return a store's content, rewritten as the beginning of a new cluster with this membership.
 
     Old memberships become entries without effect. A new last entry puts the new membership in force, one term above all
-    known ones. Everything counts as committed. Votes, incoming snapshots and term jumps are left out.
-    commands: the entries before that last one. Raises ConfigurationError when the configuration has no voter.
+    known terms. Everything counts as committed. Votes, incoming snapshots and term jumps are left out.
+
+    Args:
+        commands: Further commands, which are appended before that last entry.
+
+    Raises:
+        ConfigurationError: The configuration has no voter.
     """
     if not configuration.voters:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it has no voter")

@@ -1,4 +1,4 @@
-"""The format of values in the store's rows.
+"""Encodes log entries and the store's state for the rows of the Raft database.
 
 Checksums are blake2b of eight bytes. CRC-32 would save half a microsecond on an entry of 300 bytes. But it is linear,
 so the CRC of a chain says little more than that of its last link, and it is unreliable for entries of megabytes.
@@ -58,7 +58,12 @@ class Damaged(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A snapshot in the database. number: identifies its pieces. received: how many of its bytes are stored."""
+    """A snapshot that is stored in the database, wholly or in part.
+
+    Attributes:
+        number: Identifies its rows in the table `pieces`.
+        received: How many of its bytes are stored.
+    """
 
     meta: SnapshotMeta
     number: int
@@ -66,11 +71,16 @@ class Held:
 
 
 class State(NamedTuple):
-    """Everything about the store except the entries and the bytes of snapshots. A tuple, which is quick to copy.
+    """Everything about a Raft store except its entries and the bytes of its snapshots. A tuple is quick to copy.
 
-    number: the number of the write that stored it. base: index before the first entry. base_checksum: where the chain
-    begins. last: index of the last entry, or base if there is none. next_number: the next free number of a snapshot.
-    lives: how often the store was opened for writing; None while release f0ac31c, which does not count, may use it.
+    Attributes:
+        number: The number of the write that stored this state.
+        base: The index before the first entry.
+        base_checksum: The checksum with which the chain of entries begins.
+        last: The index of the last entry, or `base` if there is none.
+        next_number: The next free number for a snapshot.
+        lives: The number of incarnations, which is how often the store was opened for writing. None while release
+            f0ac31c, which does not count them, may use the store.
     """
 
     number: int
@@ -95,9 +105,13 @@ def checksum(*parts: bytes) -> bytes:
 
 
 def dump_entry(entry: LogEntry, before: bytes) -> EntryRow:
-    """Return the entry's row. before: the checksum of the previous entry.
+    """Encode a log entry as a row of the table `entries`.
 
-    Raises OrbitError for what cannot be stored: an index of 2**63 or more, or text that JSON cannot hold.
+    Args:
+        before: The checksum of the previous entry.
+
+    Raises:
+        OrbitError: The entry has an index of 2**63 or more, or text that JSON cannot carry.
     """
     if entry.index > _MAX_INDEX:
         raise ParseError(f"entry {entry.index}: a store holds indices up to {_MAX_INDEX}")
@@ -108,9 +122,11 @@ def dump_entry(entry: LogEntry, before: bytes) -> EntryRow:
 
 
 def load_entry(row: EntryRow, before: bytes) -> LogEntry:
-    """Parse a row. Raises Damaged when it is not what `dump_entry` wrote after `before`.
+    """Decode a row of the table `entries`, and verify that it follows the entry whose checksum is `before`.
 
-    Raises ConfigurationError for an intact row with a command of a later form.
+    Raises:
+        Damaged: The row is not what `dump_entry` wrote.
+        ConfigurationError: The row is intact, but its command has a later format.
     """
     index, term, timestamp_ms, command, stored = row
     try:
@@ -125,7 +141,7 @@ def load_entry(row: EntryRow, before: bytes) -> LogEntry:
 
 
 def _dump_entries(entries: Iterable[LogEntry]) -> bytes:
-    """Return entries as backups have them."""
+    """Encode log entries in the format of backup files."""
     parts: list[bytes] = []
     for entry in entries:
         command = dump_command(entry.command)
@@ -134,7 +150,10 @@ def _dump_entries(entries: Iterable[LogEntry]) -> bytes:
 
 
 def _load_entries(source: IO[bytes]) -> Iterator[LogEntry]:
-    """Parse what `_dump_entries` returned. The caller knows how many to take. Raises as `load_command` does."""
+    """Decode the entries that `_dump_entries` has written. The caller must stop after the last entry.
+
+    Raises as `load_command` does.
+    """
     while True:
         index, term, timestamp_ms, size = _BACKUP_ENTRY.unpack(source.read(_BACKUP_ENTRY.size))
         yield LogEntry(term, index, load_command(source.read(size)), timestamp_ms)
@@ -144,14 +163,14 @@ def _load_entries(source: IO[bytes]) -> Iterator[LogEntry]:
 
 
 class StateText:
-    """Writes states as JSON objects, readable with SQLite's shell. It keeps the text of what rarely changes."""
+    """Encodes a store's state as JSON, which SQLite's shell can show. It caches the parts that rarely change."""
 
     def __init__(self) -> None:
         self._rare: tuple[object, ...] = ()
         self._vote = self._rest = b""
 
     def dump(self, state: State) -> bytes:
-        """Return the same bytes as every release does: the mark has their checksum."""
+        """Encode a state. Every release must give the same bytes, because the high-water mark has their checksum."""
         number, store_id, hard_state, base, base_checksum, last, last_checksum, *rest = state
         if (rare := (hard_state.vote, *rest)) != self._rare:
             self._vote, self._rest = _dump_rare(state)
@@ -171,12 +190,12 @@ class StateText:
 
 
 def dump_state(state: State) -> bytes:
-    """See `StateText.dump`."""
+    """Encode a store's state as the JSON of its row in the table `state`."""
     return StateText().dump(state)
 
 
 def _dump_rare(state: State) -> tuple[bytes, bytes]:
-    """Return the text of the vote, and the end of the object."""
+    """Encode the rarely changing parts of a state. Return the JSON of the vote, and the end of the state's object."""
     vote = state.hard_state.vote
     rest = {
         "snapshot": _dump_held(state.snapshot),
@@ -192,7 +211,7 @@ def _dump_rare(state: State) -> tuple[bytes, bytes]:
 
 
 def load_state(body: bytes) -> State:
-    """Parse what `dump_state` returned. Raises Damaged."""
+    """Decode a store's state from the JSON that `dump_state` has written. Raises Damaged."""
     try:
         document = parse_json(body)
         vote = document["vote"]
@@ -225,7 +244,7 @@ def dump_snapshot(meta: SnapshotMeta) -> dict[str, Any]:
 
 
 def load_snapshot(document: dict[str, Any]) -> SnapshotMeta:
-    """Parse what `dump_snapshot` returned, else raise OrbitError, ValueError, TypeError or LookupError."""
+    """Decode a snapshot's metadata from `dump_snapshot`. Raises OrbitError, ValueError, TypeError or LookupError."""
     configuration = decode_configuration(document["configuration"].encode())
     return SnapshotMeta(document["index"], document["term"], configuration, document["size"], document["checksum"])
 

@@ -59,7 +59,7 @@ def is_whole(connection: sqlite3.Connection, held: Held, last: bytes = b"") -> b
 
 
 def read(connection: sqlite3.Connection, held: Held, offset: int, size: int) -> bytes:
-    """Return at most `size` bytes. Raises Damaged when they are not what was written."""
+    """Return at most `size` bytes of a stored snapshot, from `offset` on. Raises Damaged if a checksum fails."""
     end = min(offset + size, held.received)
     if offset >= end:
         return b""
