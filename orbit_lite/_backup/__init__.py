@@ -1,3 +1,3 @@
-"""Backups: how they are taken, follow a cluster, keep its keys, and are restored."""
+"""Backups of a cluster: taking them once or continuously, saving the cluster's keys with them, and restoring them."""
 
 __all__: list[str] = []

@@ -1,18 +1,20 @@
-"""The folder of a backup that follows a cluster: bases, and every committed entry since the oldest of them.
+"""The folder of a continuous backup (an *archive*), from which a cluster can be restored as of any recent moment.
+
+It has full backups, called *bases*, and every committed entry since the oldest base:
 
     archive.json            the format, the cluster, its members, the newest segment, and each file's durable size
     base-TIME-THROUGH       an ordinary backup file, which was complete at TIME (Unix ms) and ends with entry THROUGH
     changes-FIRST           a segment: batches of entries from entry FIRST on
 
 A batch has a header with its own checksum, which is keyed with the cluster, and a checksum of its entries. A reader
-skips what is damaged. That leaves a gap in the indices, as does a missing segment, and no restore crosses a gap.
-Only the sizes tell a file that was cut from the end of a write that was killed. Release 0.2.0 neither writes nor reads
-them.
+skips damaged batches. That leaves a gap in the indices, as does a missing segment, and no restore crosses a gap.
+Only the recorded sizes distinguish a truncated file from a write that was killed. Release 0.2.0 neither writes nor
+reads those sizes.
 
-A moment is a prefix of the log. A transaction takes effect with one entry, so no moment has half of one. An entry's
-time is the one that its leader gave it, but not outside the span in which the backup saw it appear. So a leader with a
-wrong clock moves an entry by one poll at most. Any moment can be turned into an ordinary backup, so there is only one
-way to restore.
+A *moment* is a prefix of the log. A transaction takes effect with one entry, so no moment has half a transaction. An
+entry's time is the time that its leader gave it, clamped to the span in which the backup saw it appear. So a leader
+with a wrong clock moves an entry by one poll at most. Any moment can be turned into an ordinary backup, so there is
+only one way to restore.
 """
 
 from __future__ import annotations
@@ -55,11 +57,16 @@ _SEGMENT_BYTES: Final = 16 << 20
 
 
 class NotKept(Exception):
-    """The archive cannot give the state at a moment. The text, if any, names the damage or gap that is the reason."""
+    """The archive cannot restore the requested moment. The message, if any, names the damage or gap that is why."""
 
 
 class Base(NamedTuple):
-    """A backup file in an archive. taken_ms: when it was complete."""
+    """A full backup file in the archive of a continuous backup.
+
+    Attributes:
+        through: The index of its last entry.
+        taken_ms: When it was complete, in Unix milliseconds.
+    """
 
     through: int
     taken_ms: int
@@ -67,10 +74,18 @@ class Base(NamedTuple):
 
 
 class Batch(NamedTuple):
-    """The entries of one poll, which may be none. Times are Unix milliseconds.
+    """Describes the log entries that one poll of the cluster has fetched, which may be none.
 
-    last, last_term, last_timestamp_ms: the entry with which the archive ends after this batch. fetched_ms: when it
-    arrived. complete_ms: all that was committed before this time is in the batch or before it; 0 if more was waiting.
+    Times are Unix milliseconds.
+
+    Attributes:
+        last: The index of the entry with which the archive ends after this batch.
+        length: The number of entries in the batch.
+        last_term: The term of the entry `last`.
+        last_timestamp_ms: The time of that entry.
+        fetched_ms: When the batch arrived.
+        complete_ms: Everything committed before this time is in this batch or an earlier batch. It is 0 if more
+            entries were waiting.
     """
 
     last: int
@@ -82,25 +97,33 @@ class Batch(NamedTuple):
 
     @property
     def after(self) -> int:
-        """The entry before the first."""
+        """The index of the entry before the batch's first entry."""
         return self.last - self.length
 
 
 def is_archive(folder: Path) -> bool:
-    """Return whether a folder has any file of an archive. Raises OSError."""
+    """Return whether a folder has any file of a continuous backup. Raises OSError."""
     names = (path.name for path in folder.iterdir()) if os.access(folder, os.R_OK) and folder.is_dir() else ()
     return any(name == _MANIFEST or _BASE.fullmatch(name) or _SEGMENT.fullmatch(name) for name in names)
 
 
 class Archive:
-    """Reads an archive, also while a backup writes to it. All methods raise OSError.
+    """Reads the folder of a continuous backup, also while the backup writes to it. All methods raise OSError.
 
-    cluster: its id and founding. members: their URLs. damage: a sentence for each flaw that reading has met so far.
-    doubts: likewise, for what may be a flaw.
+    Attributes:
+        cluster: The cluster's id and the id of its founding.
+        members: The URLs of the cluster's members.
+        damage: A sentence for each flaw that reading has met so far, as the keys of a dict.
+        doubts: Likewise, a sentence for each finding that may or may not be a flaw.
     """
 
     def __init__(self, folder: Path) -> None:
-        """Raises StoreCorrupt; ConfigurationError if there is no archive, or it has a newer format."""
+        """Read the archive's manifest.
+
+        Raises:
+            StoreCorrupt: The manifest is missing or damaged.
+            ConfigurationError: The folder has no archive, or it has a newer format.
+        """
         self.folder = folder
         self.damage: dict[str, None] = {}
         self.doubts: dict[str, None] = {}
@@ -123,7 +146,7 @@ class Archive:
             raise StoreCorrupt(f"{path} is missing or damaged; each base-… is a backup file without it") from error
 
     def bases(self) -> list[Base]:
-        """Return the bases, oldest first."""
+        """Return the archive's full backups, oldest first."""
         named = ((_BASE.fullmatch(path.name), path) for path in self.folder.iterdir())
         return sorted(Base(int(name[2]), int(name[1]), path) for name, path in named if name)
 
@@ -134,7 +157,11 @@ class Archive:
         return found[sum(first <= after + 1 for first, _ in found[1:]) :]
 
     def batches(self, after: int = 0, *, with_entries: bool = True) -> Iterator[tuple[Batch, bytes]]:
-        """Yield the intact batches of `segments`, each with its entries. Without those, check only the headers."""
+        """Yield (batch, its encoded entries) for each intact batch in the segments that may have entries after `after`.
+
+        Args:
+            with_entries: If False, only the headers are read and checked, and the entries are empty.
+        """
         segments = self.segments(after)
         for _, path in segments:
             for batch, data, _ in self._read(path, with_entries=with_entries, is_last=path == segments[-1][1]):
@@ -157,7 +184,7 @@ class Archive:
                 self.damage[f"{path} is missing"] = None
 
     def _read(self, path: Path, *, with_entries: bool, is_last: bool) -> Iterator[tuple[Batch, bytes, int]]:
-        """Yield each intact batch of a segment, its entries, and where it ends."""
+        """Yield (batch, its encoded entries, its end in the file) for each intact batch of a segment."""
         with path.open("rb") as file:
             size, at = os.fstat(file.fileno()).st_size, 0
             while len(header := file.read(_HEADER_BYTES)) == _HEADER_BYTES:
@@ -182,9 +209,11 @@ class Archive:
     def ranges(
         self, bases: Sequence[Base], *, with_entries: bool, read: Callable[[int], object] = int
     ) -> list[tuple[int, int]]:
-        """Return the first and last moment of each span that these bases can restore.
+        """Return the (first, last) Unix milliseconds of each span of time that can be restored from these bases.
 
-        with_entries: check those, too. read: gets the number of their bytes so far.
+        Args:
+            with_entries: Whether to check the entries' checksums too, and not only the headers.
+            read: Called with the number of bytes of entries that were read so far.
         """
         size = 0
         chains: list[list[int]] = []  # batches without a gap: the entry before them, their last, their complete_ms
@@ -201,9 +230,14 @@ class Archive:
         return found
 
     def entries(self, base: Base, until_ms: int | None, reached: Callable[[int], object]) -> Iterator[LogEntry]:
-        """Yield the entries after a base up to a moment; None: all. Raises NotKept, maybe after some entries.
+        """Yield the log entries that follow a base, up to a moment.
 
-        reached: gets each later moment up to which the entries are complete.
+        Args:
+            until_ms: The moment in Unix milliseconds, or None for all entries.
+            reached: Called with each further time up to which the yielded entries are complete.
+
+        Raises:
+            NotKept: The entries do not reach the moment. Some entries may have been yielded before.
         """
         self.damage.clear()
         last, complete_ms = base.through, 0
@@ -235,9 +269,12 @@ class Archive:
 
 
 class ArchiveWriter(Archive):
-    """Appends to an archive. The caller has locked the folder, and appends in one thread at a time.
+    """Appends to the folder of a continuous backup.
 
-    tip: the last batch; None in a new archive.
+    The caller has locked the folder, and appends in one thread at a time.
+
+    Attributes:
+        tip: The last batch, or None in a new archive.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -265,17 +302,17 @@ class ArchiveWriter(Archive):
 
     @staticmethod
     def create(folder: Path, cluster: str) -> None:
-        """Begin an archive in a folder. Raises OSError."""
+        """Create an empty archive for a cluster in a folder. Raises OSError."""
         _save(folder, cluster, [], "", {})
 
     def save(self, *, without: Collection[Path] = ()) -> None:
-        """Write `members`, and the largest size that each file has had.
+        """Write the manifest, with the `members` and the largest size that each file has had.
 
-        While a reader keeps the manifest from being replaced, the old one stays, as after a crash. Its sizes are lower
-        bounds, so it remains true until files are deleted.
+        If a reader keeps the manifest from being replaced, the old manifest stays, as after a crash. Its sizes are
+        lower bounds, so it remains true until files are deleted.
 
         Args:
-            without: files that have expired. With any, this raises InUse rather than leave the old manifest.
+            without: Expired files to leave out. With any, this raises InUse rather than keep the old manifest.
         """
         with self._changing:
             for path in [base.path for base in self.bases()] + [path for _, path in self.segments()]:
@@ -311,11 +348,11 @@ class ArchiveWriter(Archive):
 
     @property
     def draft(self) -> Path:
-        """Where to write the next base."""
+        """The path at which to write the next full backup, before `add_base` renames it."""
         return self.folder / "base.new"
 
     def add_base(self, through: int, taken_ms: int) -> Base:
-        """Make the durable file at `draft` a base."""
+        """Add the synced full backup at the path `draft` to the archive, under its final name."""
         path = self.folder / f"base-{taken_ms}-{through}"
         replace(self.draft, path)
         sync_directory(self.folder)
@@ -323,7 +360,7 @@ class ArchiveWriter(Archive):
         return Base(through, taken_ms, path)
 
     def prune(self, since_ms: int, is_intact: Callable[[Base], bool]) -> None:
-        """Delete what no moment from `since_ms` on needs."""
+        """Delete the bases and segments that are not needed to restore any moment from `since_ms` on."""
         bases = self.bases()
         oldest = next((base for base in reversed(bases[1:]) if base.taken_ms <= since_ms and is_intact(base)), None)
         if oldest is None:

@@ -1,4 +1,4 @@
-"""`orbit.lite.LogFeed`: a running node feeds the backups that follow it."""
+"""The gRPC service `orbit.lite.LogFeed`, by which a running node sends its log entries to continuous backups."""
 
 from __future__ import annotations
 
@@ -30,7 +30,13 @@ _BACKUPS: Final = 16
 
 
 class _Backup(NamedTuple):
-    """after: its last entry. heard: monotonic time of its last call. complete: Unix time up to which it can restore."""
+    """What a member knows about one continuous backup.
+
+    Attributes:
+        after: The index of the last entry that the backup has.
+        heard: The monotonic time of its last call.
+        complete: The Unix time up to which it can restore the cluster.
+    """
 
     after: int
     heard: float
@@ -39,10 +45,13 @@ class _Backup(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class LogFeedService(lite.LogFeedBase):
-    """Reads the log in memory, so a backup costs the member's disk nothing.
+    """Sends committed log entries to continuous backups. It reads the log in memory, so it causes no disk reads.
 
-    allow_remote, addresses: as for `RaftAdminService`. authority: returns the digest of the cluster's newest CA.
-    has_records: False if the state of actors is in a database.
+    Args:
+        allow_remote: Whether callers on other hosts may read the log, as for `RaftAdminService`.
+        addresses: Returns the nodes' addresses, for the members whose address the consensus lacks.
+        authority: Returns the digest of the cluster's newest CA.
+        has_records: False if the state of actors is in a database.
     """
 
     consensus: RaftConsensus
@@ -111,7 +120,7 @@ class LogFeedService(lite.LogFeedBase):
         response.is_complete = response.last == applied
 
     def _stamp(self, index: int) -> tuple[int, int]:
-        """Return the term and the time of an entry; 0 for what the log does not have."""
+        """Return the term and the time of a log entry. Each is 0 if the log no longer has it."""
         log = self.consensus.core.log
         is_there = log.first_index <= index <= log.last_index
         return log.term(index) or 0, log.slice(index, index)[0].timestamp_ms if is_there else 0
@@ -125,7 +134,7 @@ class LogFeedService(lite.LogFeedBase):
         self.consensus.core.needed_by_backups = self._needed
 
     def _needed(self) -> Iterator[int]:
-        """Yield the next entry of each backup that the log is kept for."""
+        """Yield the index of the entry that each continuous backup needs next, if the log is still kept for it."""
         log = self.consensus.core.log
         for after, heard, _ in self._backups.values():
             is_in_reach = log.base_index <= after <= log.last_index and log.wire_bytes_behind(after) <= _KEPT_BYTES

@@ -1,12 +1,14 @@
-"""The file of a backup: how a store's content is written to it, checked, and made a store again.
+"""The backup file: how a store's content is written to it, checked, and turned into a store again.
 
-A backup is one file: a line with its type, a header (JSON), the snapshot's bytes, the entries after it, the states of
-the large machines, perhaps keys, and a blake2b hash over all that. It holds the replicated state, not a node: no vote,
-no store id, no peers. So stores that are made from it belong to a new cluster, whose nodes all begin with the same file
-and the same configuration.
+A backup is one file. It has a line with its type, a header (JSON), the snapshot's bytes, the entries after the
+snapshot, the states of the large machines, perhaps keys, and a blake2b hash over all that. A *large machine* is a state
+machine that keeps its state in its own file, such as the records of actors.
 
-The state of a large machine may be later than the snapshot: the entries in between have no effect on it. It is left out
-if the log still has all entries.
+The file holds the replicated state, not a node: no vote, no store id, no peers. So stores that are made from it belong
+to a new cluster, whose nodes all begin with the same file and the same configuration.
+
+The state of a large machine may be later than the snapshot: the entries in between have no effect on it. That state is
+left out if the log still has all entries.
 """
 
 from __future__ import annotations
@@ -76,23 +78,30 @@ _PIECE: Final = 1 << 20
 #: Follows the keys and their length. Earlier releases do not read that far.
 _KEYS: Final = b"\norbit-lite keys\n"
 
-#: Called with what is being done, and as far as they are known, the bytes so far and the bytes in all.
+#: Called with a description of the current work and, as far as they are known, the bytes done and the total bytes.
 Progress: TypeAlias = Callable[..., None]
 
 #: By name, what `LargeStateMachine.snapshot` returns.
 States: TypeAlias = Mapping[str, tuple[int, Iterator[bytes]]]
 
-#: Puts the state of a large machine in its place. Gets its index and its pieces, and reads them all.
+#: Installs the state of a large machine. It gets the state's index and its pieces, and must read all pieces.
 Taker: TypeAlias = Callable[[int, Iterator[bytes]], None]
 
 
 @dataclass(frozen=True, slots=True)
 class BackupReport:
-    """The content of a backup: the state up to index `through`, whose entry has `last_term`.
+    """Describes the content of a backup.
 
-    term: the highest that the store knew. configuration: the one in force at `through`, or None if unknown. machines:
-    the last entry in the state of each large machine. taken_ms: the moment of its state, in Unix milliseconds; 0:
-    unknown. is_in_database: the records of actors were in PostgreSQL, and are not in the backup; None: unknown.
+    Attributes:
+        term: The highest term that the store knew.
+        through: The index of the last entry that the backup covers.
+        last_term: The term of that entry.
+        entries: The number of entries after the snapshot.
+        configuration: The membership in force at `through`, or None if it is unknown.
+        machines: For each large state machine, the index of the last entry in its state.
+        taken_ms: The time of the backed-up state in Unix milliseconds, or 0 if it is unknown.
+        is_in_database: Whether the records of actors were in PostgreSQL, and so are not in the backup. None if that is
+            unknown.
     """
 
     term: int
@@ -113,13 +122,20 @@ def export_snapshot(
     through: int | None = None,
     machines: StateMachines = MappingProxyType({}),
 ) -> BackupReport:
-    """Write the state up to an index to a file, durably. An existing file of that name is replaced.
+    """Write a backup of a Raft store to a file, durably. An existing file of that name is replaced.
 
-    through: the last index. By default the commit index in the store, which may be a little behind the node's. Later
-    entries may never have been agreed on: include them only to recover a cluster whose other nodes are lost. machines:
-    the node's; a large one may be ahead of `through`, and the backup then ends where it does. Call this where the store
-    is used: one thread at a time. Raises StoreCorrupt, StoreFailed; ConfigurationError when the store is empty,
-    `through` is not in it, or a large machine is missing.
+    No other thread may use the store meanwhile.
+
+    Args:
+        through: The last index to include. The default is the store's commit index, which may be a little behind the
+            node's. Later entries may never have been agreed on: include them only to recover a cluster whose other
+            nodes are lost.
+        machines: The node's state machines. If a large machine is ahead of `through`, the backup ends where it does.
+
+    Raises:
+        StoreCorrupt: The store is damaged.
+        StoreFailed: The store cannot be read, or the file cannot be written.
+        ConfigurationError: The store is empty, `through` is not in it, or a large machine is missing.
     """
     with as_store_failure(Path(file)), replacing(Path(file)) as out:
         states = states_for_backup(store, store.load().snapshot, machines)
@@ -129,10 +145,13 @@ def export_snapshot(
 def begin_backup(
     store: LogStore, out: IO[bytes], *, through: int | None = None, states: States = MappingProxyType({})
 ) -> Callable[[], BackupReport]:
-    """Write the log's part of a backup to an open file. Return a function that writes the rest, without the store.
+    """Write the log's part of a backup to an open file, and return a function that writes the rest.
 
-    states: from `states_for_backup`; the store has taken no snapshot since. The bytes are those of `export_snapshot`,
-    but nothing is made durable. Both functions also raise OSError.
+    That function no longer needs the store. The bytes are those of `export_snapshot`, but nothing is made durable. Both
+    functions also raise OSError.
+
+    Args:
+        states: The result of `states_for_backup`. The store must have taken no snapshot since.
     """
     return begin_writing(store, out, through=through, states=states, machines={})
 
@@ -140,7 +159,11 @@ def begin_backup(
 def begin_writing(
     store: LogStore, out: IO[bytes], *, through: int | None, states: States, machines: StateMachines
 ) -> Callable[[], BackupReport]:
-    """See `begin_backup`. machines: the node's, which know whether their state is elsewhere."""
+    """Write the log's part of a backup, and return a function that writes the rest, as `begin_backup` does.
+
+    Args:
+        machines: The node's state machines, which know whether their state has moved to a database.
+    """
     report, entries = plan_backup(store, through=through, states=states, machines=machines)
     digest = new_digest()
     snapshot = () if report.snapshot is None else parts_of(store, report.snapshot)
@@ -157,9 +180,12 @@ def begin_writing(
 def plan_backup(
     store: LogStore, *, through: int | None, states: States, machines: StateMachines, now_ms: int = 0
 ) -> tuple[BackupReport, list[LogEntry]]:
-    """Return what a backup holds, and its entries. Arguments and errors are those of `export_snapshot`.
+    """Decide what a backup will contain, and return its description and its log entries.
 
-    now_ms: the backup's time, if the node runs. Else that is the time of the last entry.
+    The other arguments and the errors are those of `export_snapshot`.
+
+    Args:
+        now_ms: The backup's time, for a running node. With 0, the time of the last entry is used.
     """
     stored = store.load()
     for name, needed in needed_states(store, stored.snapshot).items():
@@ -182,9 +208,16 @@ def plan_backup(
 
 
 def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: StateMachines) -> States:
-    """Return the states of the large machines without which the store is incomplete. This may take long.
+    """Take snapshots of the large state machines whose entries the log no longer has. This may take long.
 
-    snapshot: the store's. Any thread may call this. Raises StoreCorrupt; ConfigurationError when a machine is missing.
+    Any thread may call this.
+
+    Args:
+        snapshot: The store's current snapshot.
+
+    Raises:
+        StoreCorrupt: The store or a machine's state is damaged.
+        ConfigurationError: A machine is missing from `machines`.
     """
     large = {}
     for name in needed_states(store, snapshot):
@@ -207,7 +240,7 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
 
 
 def needed_states(store: LogStore, snapshot: SnapshotMeta | None) -> Mapping[str, int]:
-    """Return the last entry of each large machine whose first entries are no longer in the log."""
+    """Return the large state machines that the log alone cannot rebuild, each with the index it must have reached."""
     return {} if snapshot is None else large_machines_in(parts_of(store, snapshot), snapshot.size)
 
 
@@ -223,16 +256,20 @@ def read_backup(file: str | os.PathLike[str]) -> BackupReport:
 def import_snapshot(
     file: str | os.PathLike[str], directory: str | os.PathLike[str], *, configuration: Configuration
 ) -> BackupReport:
-    """Create a store in a directory from a backup's state and a new membership.
+    """Create a Raft store in a directory from a backup's state and a new membership.
 
     Create the store of every node of `configuration` from the same file and the same configuration. Choose a new
     cluster id, so that the nodes of the old cluster are kept out. Memberships in the backup become entries without
     effect. A new last entry puts the new membership in force, one term above all in the backup; it counts as committed.
 
-    If the backup has states of large machines, call `restore_machines` before the store's first use.
+    If the backup has states of large machines, call `restore_machines` before the store's first use. After an error,
+    nothing is created.
 
-    Raises StoreCorrupt for a damaged backup; ConfigurationError for a newer format, when there is a store already or
-    `configuration` has no voter; StoreLocked, StoreFailed. Nothing is created then.
+    Raises:
+        StoreCorrupt: The backup is damaged.
+        ConfigurationError: The backup has a newer format, there is a store already, or `configuration` has no voter.
+        StoreLocked: The directory is open elsewhere.
+        StoreFailed: A file cannot be read or written.
     """
     with Backup(Path(file)) as backup:
         backup.create_store(Path(directory), configuration)
@@ -263,12 +300,12 @@ def restore_machines(directory: str | os.PathLike[str], machines: StateMachines)
 
 
 def new_digest() -> blake2b:
-    """Return the hash with which a backup ends, of nothing yet."""
+    """Return a new hash object for the checksum with which a backup file ends."""
     return blake2b(digest_size=DIGEST_BYTES)
 
 
 def sealed(parts: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the parts of a backup, and then their hash."""
+    """Yield the parts of a backup file unchanged, and then the hash of all of them."""
     digest = new_digest()
     yield from _hashed(parts, digest)
     yield digest.digest()
@@ -281,7 +318,7 @@ def _hashed(parts: Iterable[bytes], digest: blake2b) -> Iterator[bytes]:
 
 
 def header_part(report: BackupReport) -> bytes:
-    """Return the first part of a backup. The snapshot's bytes follow, then `entry_parts`, then `state_parts`."""
+    """Encode the first part of a backup file. The snapshot's bytes follow, then `entry_parts`, then `state_parts`."""
     meta = report.snapshot
     header = json.dumps(
         {
@@ -298,13 +335,13 @@ def header_part(report: BackupReport) -> bytes:
 
 
 def entry_parts(entries: Iterable[LogEntry]) -> Iterator[bytes]:
-    """Yield the bytes of each entry."""
+    """Yield each log entry, encoded for a backup file."""
     for entry in entries:
         yield _dump_entries((entry,))
 
 
 def state_parts(states: States) -> Iterator[bytes]:
-    """Yield the bytes of the large machines' states."""
+    """Yield the states of the large state machines, encoded for a backup file."""
     for _, pieces in states.values():
         try:
             yield from _framed(pieces)
@@ -320,14 +357,18 @@ def _framed(pieces: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def keys_part(keys: str) -> bytes:
-    """Return the part that may follow the states."""
+    """Encode the cluster's keys as the optional part of a backup file that follows the machines' states."""
     data = keys.encode()
     return data + _LENGTH.pack(len(data)) + _KEYS
 
 
 @dataclass(frozen=True, slots=True)
 class Header:
-    """What `header_part` has written. entries: their number. The rest is as in `BackupReport`."""
+    """The parsed header of a backup file. `BackupReport` describes its fields.
+
+    Attributes:
+        entries: The number of log entries in the file.
+    """
 
     term: int
     snapshot: SnapshotMeta | None
@@ -344,7 +385,14 @@ class Header:
 
 
 def read_header(name: object, source: IO[bytes]) -> Header:
-    """Read the start of a backup, within `as_damage`. name: for errors. A newer format is a ConfigurationError."""
+    """Read and parse the header of a backup file. Call it within `as_damage`.
+
+    Args:
+        name: What error messages call the backup.
+
+    Raises:
+        ConfigurationError: The backup has a newer format.
+    """
     check_format(str(name), _read_format(name, source), _VERSION)
     (header_bytes,) = _LENGTH.unpack(source.read(_LENGTH.size))
     header = parse_json(source.read(header_bytes))
@@ -367,7 +415,7 @@ def _read_format(name: object, source: IO[bytes]) -> int:
 
 @contextmanager
 def as_damage(name: object) -> Iterator[None]:
-    """Raise the errors of parsing a backup as StoreCorrupt."""
+    """Convert the errors of parsing a backup within the block to a StoreCorrupt that begins with `name`."""
     try:
         yield
     except (ParseError, SerializationError) as error:
@@ -379,10 +427,13 @@ def as_damage(name: object) -> Iterator[None]:
 
 
 class Backup:
-    """An open backup, of which every byte was checked. Raises as `read_backup` does.
+    """An open backup file. Opening it checks every byte, and raises as `read_backup` does.
 
-    source: the file, at first at the state of the first large machine. entries: those after the snapshot. digest: the
-    file's hash. keys: what `keys_part` was given, or "".
+    Attributes:
+        source: The open file, positioned at first at the state of the first large machine.
+        entries: The log entries after the snapshot.
+        digest: The file's hash.
+        keys: The text of the cluster's keys, or an empty string if the file has none.
     """
 
     def __init__(self, path: Path, progress: Progress = lambda *_: None) -> None:
@@ -405,7 +456,7 @@ class Backup:
         self.source.close()
 
     def extend(self, entries: Sequence[LogEntry], taken_ms: int) -> None:
-        """Act as a backup that was taken later, after these committed entries. The file stays as it is."""
+        """Append later committed entries in memory, so that this acts as a later backup. The file is not changed."""
         self.entries += entries
         report = self.report
         term = max(report.term, last_term(None, entries))
@@ -426,14 +477,15 @@ class Backup:
         takers: Mapping[str, Taker] = MappingProxyType({}),
         store_id: bytes | None = None,
     ) -> None:
-        """See `import_snapshot`.
+        """Create a Raft store for a new cluster from this backup; see `import_snapshot`.
 
         Args:
-            folder: for the store.
-            configuration: of the new cluster.
-            commands: its first entries.
-            takers: put the states of these machines in their place at once. The others wait for `restore_machines`.
-            store_id: that of the store, if a taker must know it.
+            folder: The directory of the new store.
+            configuration: The new cluster's membership.
+            commands: The new cluster's first entries.
+            takers: By the name of a large machine, the function that installs its state at once. The states of other
+                machines wait for `restore_machines`.
+            store_id: The id for the store, if a taker must know it in advance.
         """
         report = self.report
         stored = begun_anew(
@@ -452,7 +504,7 @@ class Backup:
         create_store(folder, stored, self.snapshot(), prepare=copy_states, store_id=store_id)
 
     def _hand_out(self, takers: Mapping[str, Taker]) -> Iterator[bytes]:
-        """Give each state to its taker, and yield the bytes of those that have none."""
+        """Give each large machine's state to its function in `takers`, and yield the bytes of the other states."""
         for name, index in self.report.machines.items():
             if name in takers:
                 takers[name](index, self._next_state())
@@ -472,7 +524,7 @@ def is_backup(path: Path) -> bool:
 
 
 def _keys_in(source: BinaryIO, begin: int, end: int) -> str:
-    """Return the keys at the end of this part of a file, or ""."""
+    """Return the cluster's keys that a backup file has just before position `end`, or "" if it has none."""
     if (at := end - len(_KEYS) - _LENGTH.size) < begin:
         return ""
     source.seek(at)
@@ -484,7 +536,7 @@ def _keys_in(source: BinaryIO, begin: int, end: int) -> str:
 
 
 def _digest_of(source: BinaryIO, size: int, progress: Progress) -> bytes:
-    """Return the hash of a file's first bytes. Afterwards the file is behind them."""
+    """Return the hash of a file's first `size` bytes, and leave the file positioned after them."""
     source.seek(0)
     digest = new_digest()
     for piece in pieces_of(source, size):
@@ -513,7 +565,7 @@ def _read(path: Path, source: BinaryIO, progress: Progress) -> tuple[BackupRepor
 
 
 def pieces_of(source: IO[bytes], size: int) -> Iterator[bytes]:
-    """Yield the next bytes of a file, a megabyte at a time."""
+    """Yield the next `size` bytes of a file, a megabyte at a time."""
     while size > 0 and (piece := source.read(min(size, _PIECE))):
         size -= len(piece)
         yield piece
@@ -527,5 +579,5 @@ def _report(term: int, meta: SnapshotMeta | None, entries: list[LogEntry], machi
 
 
 def time_of(report: BackupReport) -> str:
-    """Return when a backup was taken."""
+    """Return when a backup was taken, as text for people, or "unknown"."""
     return moment(report.taken_ms) if report.taken_ms else "unknown"

@@ -1,7 +1,8 @@
-"""A backup that follows a cluster: it polls the members for committed entries, and takes a base now and then.
+"""A continuous backup: it polls a cluster's members for committed entries, and takes a full backup now and then.
 
-Every member hears each second where the backup is, so each keeps the entries that it lacks, and has the metric. One of
-them sends entries. If that one fails, hangs or loses its majority, the next one does. It need not be the leader.
+Each second, the backup tells every member how far it has got. So each member keeps the entries that the backup lacks,
+and reports the backup's metric. Only one member sends entries, and it need not be the leader. If that member fails,
+hangs or loses its majority, the next member takes over. A full backup is called a *base*; see archive.py.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from orbit_lite.services._remote import Remote
 from orbit_lite.storage.files import Lock
 from orbit_proto.orbit import lite
 
-#: Seconds between two polls of a member, and without entries until other members are asked for them, too.
+#: Seconds between two polls of a member; and seconds without a batch after which other members are asked, too.
 _POLL: float = 1.0
 _PATIENCE: Final = 2.5
 #: Seconds until a base is tried again, and between two looks for what has expired.
@@ -50,11 +51,17 @@ _NO_KEYS: Final = "without --passphrase-file or --keys, all clients need new clu
 
 @dataclass(eq=False, repr=False)
 class Follower:
-    """Keeps an archive up to date.
+    """Keeps the folder of a continuous backup up to date with a running cluster.
 
-    node: any member. place: for the keys; if they are wanted, the start and each rotation need a new base. keep: for
-    how many seconds each moment can be restored. tell: gets what happens, and whether it is a warning. meter: shows
-    the progress of one base. Raises IoError if the keys would replace another file.
+    Args:
+        node: Any member of the cluster.
+        place: Where the cluster's keys go. If they are wanted, the start and each rotation of the CA need a new base.
+        keep: For how many seconds each moment can be restored.
+        tell: Called with each message for the operator, and whether it is a warning.
+        meter: Returns a context manager that shows the progress of one full backup.
+
+    Raises:
+        IoError: The keys would replace an unrelated file.
     """
 
     folder: Path
@@ -77,12 +84,12 @@ class Follower:
         self._oldest: dict[str, float] = {}  # each member's first entry; infinite while it does not answer
         self._errors: dict[str, OrbitError] = {}  # of the members whose last poll has failed
         self._offsets: dict[str, int] = {}  # how far each member's clock is ahead of ours
-        self._problems = {"behind"}  # the subjects of warnings, until they are over
+        self._problems = {"behind"}  # the subjects of warnings, until they are resolved
         self._source = ""  # the member that sends entries
         self._authority = self._saved_authority = ""  # the digest of the cluster's CA: now, and at the last base
         self._fetched = -math.inf  # monotonic time of the last batch
         self._is_cut = False  # no member has the next entry any more
-        self._base: Base | None = None  # an intact one from which the batches lead to the tip
+        self._base: Base | None = None  # an intact base from which the batches lead to the tip
         self._chain = 0  # the entry after which the latest gap ends
         self._changes_bytes = 0  # since that base
         self._begins_segment = False
@@ -107,7 +114,10 @@ class Follower:
                 lock.release()
 
     async def _greet(self, url: str, archive: Archive | None) -> str:
-        """Return the cluster of a node that lets us follow. A node that is down does not stop a backup that resumes."""
+        """Check that a node lets us back it up, and return its cluster's identity.
+
+        If the node is down and the archive already exists, return the archive's cluster, so that the backup resumes.
+        """
         request = lite.ReadLogRequest(backup=str(self.folder), cluster=archive.cluster if archive else "")
         try:
             async with self.node.at(url).connect() as channel:
@@ -138,13 +148,13 @@ class Follower:
         raise AssertionError("the tasks end only by an error")
 
     def _warn(self, subject: str, text: str) -> None:
-        """Tell of a problem once, until it is over."""
+        """Warn about a problem, unless a warning with this subject is still unresolved."""
         if subject not in self._problems:
             self._problems.add(subject)
             self.tell(text, True)
 
     def _is_over(self, subject: str) -> bool:
-        """Forget a problem. Return whether there was one."""
+        """Mark the problem with this subject as resolved. Return whether there was such a problem."""
         was_known = subject in self._problems
         self._problems.discard(subject)
         return was_known
@@ -177,7 +187,7 @@ class Follower:
         self._polled.remove(url)
 
     def _note_failure(self, url: str, error: OrbitError) -> None:
-        """Tell each new kind of failure. Raise a refusal once no other member serves the backup."""
+        """Record a member's failed poll, and report each new kind of failure. Raise a refusal if all members fail."""
         before, self._errors[url], self._oldest[url] = self._errors.get(url), error, math.inf
         if before is None or _is_refusal(before) != _is_refusal(error):
             self.tell(f"{url}: {error}", True)
@@ -189,7 +199,7 @@ class Follower:
             self._warn("behind", "no member answers, so the backup falls behind")
 
     async def _poll(self, url: str, stub: lite.LogFeedStub) -> bool:
-        """Call a member once, and save what it sends. Return whether to pause."""
+        """Call a member once, and save the entries that it sends. Return whether to pause before the next call."""
         tip, was_cut = self._archive.tip, self._is_cut
         request = lite.ReadLogRequest(
             backup=str(self.folder),
@@ -240,7 +250,7 @@ class Follower:
             self._warn(f"clock {url}", f"the clock of {url} differs from this machine's by {offset_ms / 1000:+.0f} s")
 
     def _look_for(self, index: int, url: str) -> None:
-        """A member lacks the next entry: let the others try, or give it up once none that answers has it."""
+        """Handle a member that no longer has the next entry: try the others, and accept a gap once none has it."""
         if self._source == url:
             self._source = ""
         if not self._is_cut and all(self._oldest.get(member, 0) > index for member in self._members):
@@ -266,7 +276,7 @@ class Follower:
                 self.tell("up to date", False)
 
     async def _note_members(self, url: str, response: lite.ReadLogResponse) -> None:
-        """Poll each member at the URL at which it has sent entries, or else at the one that the cluster knows."""
+        """Update the members to poll. Prefer the URL at which a member has sent entries to the cluster's address."""
         self._urls = {node: known for node, known in self._urls.items() if self._oldest[known] < math.inf}
         self._urls[response.node_id] = url
         members = {self._urls.get(node, address) for node, address in response.members.items()}
@@ -351,12 +361,12 @@ def _is_refusal(error: OrbitError) -> bool:
 
 
 def _has_others(folder: Path) -> bool:
-    """Return whether a folder has more than a new disk does, or a start that was killed leaves."""
+    """Return whether a folder has foreign files: anything but `lost+found` and the leftovers of a killed start."""
     return any(path.name not in ("lock", "lost+found") and path.suffix != ".new" for path in folder.iterdir())
 
 
 def _check_replaceable(keys: Path, folder: Path) -> None:
-    """Raise IoError unless an earlier run of this backup can have written the file, if there is one."""
+    """Raise IoError if the file for the keys exists, unless an earlier run of this backup can have written it."""
     with suppress(OSError, ValueError, TypeError):
         if not keys.exists() or (is_archive(folder) and "chain" in json.loads(keys.read_bytes())):
             return

@@ -1,7 +1,8 @@
-"""The keys of a cluster as a backup keeps and finds them: the CA with its key, and the CAs trusted beside it.
+"""Saves a cluster's keys with a backup, and finds them for a restore, so that existing certificates stay valid.
 
-Their text is JSON. Under a passphrase, PBKDF2 derives two secrets. One is the password of the CA's key, which the
-signing tool encrypts as PKCS #8. The other one authenticates the whole text by HMAC.
+The keys are the CA with its private key, and the other CAs that the cluster trusts. Their text is JSON. With a
+passphrase, PBKDF2 derives two secrets. The first is the password of the CA's key, which the signing tool encrypts as
+PKCS #8. The second authenticates the whole text by HMAC.
 """
 
 from __future__ import annotations
@@ -40,7 +41,12 @@ _ROUNDS: Final = 600_000
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """roots: the trusted CAs as PEM, oldest first; empty: unknown. realm: the cluster's name in its certificates."""
+    """A cluster's certificate authority with its private key, as a backup saves it.
+
+    Attributes:
+        roots: The trusted CAs as PEM, oldest first; empty if they are unknown.
+        realm: The cluster's name in its certificates.
+    """
 
     authority: Authority
     roots: tuple[str, ...] = field(default=(), repr=False)
@@ -48,7 +54,10 @@ class Keys:
 
     @classmethod
     def of_node(cls, cluster_file: Path) -> Keys | None:
-        """Read the keys beside a node's cluster file; None: it has no CA. Raises IoError, ConfigurationError."""
+        """Read the keys beside a node's cluster file, or return None if the node has no CA.
+
+        Raises IoError, ConfigurationError.
+        """
         if (authority := Authority.read(cluster_file.with_name(AUTHORITY_FILE))) is None:
             return None
         if not cluster_file.exists():
@@ -57,7 +66,7 @@ class Keys:
         return cls(authority, file.roots, file.identity.cluster)
 
     def dump(self, passphrase: str | None) -> str:
-        """Return the text of the keys. Blocks; raises the errors of `sign`."""
+        """Encode the keys as JSON, protected by the passphrase if there is one. Blocks; raises the errors of `sign`."""
         authority = self.authority
         document: dict[str, object] = {
             "format": _FORMAT,
@@ -76,7 +85,14 @@ class Keys:
 
     @classmethod
     def parse(cls, text: str, passphrase: Callable[[], str]) -> Keys:
-        """Read what `dump` has returned. passphrase: called if one is needed. Blocks; raises ConfigurationError."""
+        """Decode the keys that `dump` has encoded. This blocks.
+
+        Args:
+            passphrase: Called for the passphrase, if the keys have one.
+
+        Raises:
+            ConfigurationError: The text is damaged or newer, or the passphrase is wrong.
+        """
         try:
             document: Any = parse_json(text)
             check_format("the keys", document["format"], _FORMAT)
@@ -107,9 +123,13 @@ def _authenticate(document: dict[str, object], secret: bytes) -> str:
 
 
 def with_keys(origin: Origin, keys: Keys) -> Origin:
-    """Return the origin with the CAs that both sides trust, or with those of keys from a later rotation.
+    """Return a restored cluster's `Origin`, with its trusted CAs adjusted to the supplied keys.
 
-    Raises ConfigurationError if the cluster has stopped trusting the keys: they may have been stolen.
+    The result has the CAs that both the origin and the keys trust. If the keys are from a later rotation, it has their
+    CAs.
+
+    Raises:
+        ConfigurationError: The cluster has stopped trusting the keys, which may have been stolen.
     """
     authority, digests = keys.authority, [fingerprint(root) for root in origin.roots]
     if authority.digest in digests:
@@ -137,10 +157,13 @@ class NoPassphrase(ConfigurationError):
 
 @dataclass(frozen=True, slots=True)
 class KeySources:
-    """What the operator has said about keys.
+    """The operator's options on where a restore finds the cluster's keys.
 
-    named: a file of keys, a later backup or a voter's data_dir. passphrase: called if one is needed; it may raise
-    NoPassphrase. warn: hears of revocations that cannot be read.
+    Attributes:
+        named: A file of keys, a later backup, or a voter's data_dir.
+        without_keys: Whether to restore without keys.
+        passphrase: Called if a passphrase is needed. It may raise NoPassphrase.
+        warn: Called with a message if revocations cannot be read.
     """
 
     named: Path | None
@@ -149,10 +172,10 @@ class KeySources:
     warn: Callable[[str], None]
 
     def find(self, backup: Backup, newer: Backup | None = None) -> tuple[Keys | None, list[SecurityRecord]]:
-        """Return the keys for a backup, and what the named source knows of the cluster's certificates.
+        """Return the keys for a backup, and the named source's records of the cluster's certificates.
 
-        The keys are the first of: the named ones, those of the newer backup, the backup's own, those beside the
-        folder of a backup that follows.
+        The keys come from the first of these that has any: the named source, the `newer` backup, the backup itself, or
+        the file beside the folder of a continuous backup.
         """
         sources: list[Callable[[], Keys | None]] = []
         later: list[SecurityRecord] = []

@@ -1,6 +1,7 @@
-"""The state machine `restores`: where a restored cluster comes from, and whether its scheduled calls are paused.
+"""The state machine `restores`: which clusters a restored cluster continues, and whether scheduled calls are paused.
 
-A restore writes its first entry. So no release that lacks the machine can join, and give lower epochs.
+A restore writes this machine's first entry. So a release that lacks the machine cannot join the cluster, where it would
+hand out lower epochs.
 """
 
 from __future__ import annotations
@@ -23,12 +24,16 @@ _FORMAT: Final = 1
 
 
 def restored(former_id: str, *, is_paused: bool) -> bytes:
-    """Return the entry that ends the old cluster's part of the log."""
+    """Encode the entry that records a restore. It ends the old cluster's part of the log."""
     return json.dumps({"op": "restore", "former_id": former_id, "is_paused": is_paused}).encode()
 
 
 class RestoresMachine:
-    """A StateMachine. on_restore: called with the index of each restore's entry."""
+    """The replicated state machine that records a cluster's restores, and whether its scheduled calls are paused.
+
+    Args:
+        on_restore: Called with the index of each restore's entry.
+    """
 
     def __init__(self, on_restore: Callable[[int], None] = lambda _: None) -> None:
         self._on_restore = on_restore
@@ -37,7 +42,7 @@ class RestoresMachine:
         self.is_paused = False
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply an entry."""
+        """Apply a log entry, which records a restore or ends the pause."""
         if data == RESUME:
             self.is_paused = False
         else:

@@ -1,4 +1,4 @@
-"""Opens a backup at one moment: that of a file, or any that the folder of a following backup keeps."""
+"""Opens a backup as of one moment: the time of a backup file, or any time that a continuous backup has kept."""
 
 from __future__ import annotations
 
@@ -19,7 +19,12 @@ from orbit_lite.security import SecurityRecord
 
 @dataclass(frozen=True, slots=True)
 class Moment:
-    """The cluster at one time, as an open backup. text: the time, for people. archive: the one that it is from."""
+    """An open backup that shows the cluster as of one time.
+
+    Attributes:
+        text: The time, formatted for people.
+        archive: The continuous backup from which it was assembled, or None for a backup file.
+    """
 
     backup: Backup
     text: str
@@ -27,7 +32,10 @@ class Moment:
     warnings: Sequence[str] = ()
 
     def newest(self) -> tuple[Backup | None, list[SecurityRecord]]:
-        """Return the archive's newest intact base, and the cluster's certificates at that base and at the end."""
+        """Return the archive's newest intact full backup, and the records of certificates at that point and at the end.
+
+        For a plain backup file, return None and an empty list.
+        """
         if self.archive is None:
             return None, []
         with reading(self.archive.folder):
@@ -41,10 +49,10 @@ class Moment:
 
 @contextmanager
 def open_moment(path: Path, until: Until | None, progress: Progress) -> Iterator[Moment]:
-    """Open a moment of an archive; without `until`, a backup file.
+    """Open the folder of a continuous backup as of the time `until`. Without `until`, open a backup file.
 
-    Raises as `read_backup` does. For a moment that the archive does not keep, raises StoreCorrupt if damage may be the
-    reason, and else ConfigurationError.
+    Raises as `read_backup` does. For a moment that the archive does not keep, it raises StoreCorrupt if damage may be
+    the reason, and else ConfigurationError.
     """
     if until is None:
         with Backup(path, progress) as backup:
@@ -91,7 +99,7 @@ def _find(folder: Path, until: Until, progress: Progress) -> Moment:
 
 @contextmanager
 def reading(folder: Path) -> Iterator[None]:
-    """Raise an error of the system as an IoError that names the archive's file."""
+    """Convert an OSError within the block to an IoError that names the file, or else the archive's folder."""
     try:
         yield
     except OrbitError:
@@ -101,7 +109,7 @@ def reading(folder: Path) -> Iterator[None]:
 
 
 def is_intact(base: Base, progress: Progress = lambda *_: None) -> bool:
-    """Check every byte of a base."""
+    """Return whether a full backup in an archive is undamaged. This reads every byte of it."""
     with suppress(StoreCorrupt), Backup(base.path, progress) as backup:
         return backup.report.through == base.through
     return False

@@ -1,4 +1,4 @@
-"""A running node writes a whole backup."""
+"""Streams a full backup from a running node."""
 
 from __future__ import annotations
 
@@ -39,8 +39,16 @@ _CATCH_UP: Final = 3.0
 def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[lite.BackupChunk, None]:
     """Yield the bytes of a backup of everything that the node has applied, as fast as the caller takes them.
 
-    None of them touches a disk. machines: the node's state machines. Raises StoreCorrupt, StoreFailed;
-    ConfigurationError when the store is empty; TimeoutError after the caller has stalled.
+    The node writes no copy to its disk.
+
+    Args:
+        machines: The node's state machines.
+
+    Raises:
+        StoreCorrupt: The store is damaged.
+        StoreFailed: The store cannot be read.
+        ConfigurationError: The store is empty.
+        TimeoutError: The caller has stalled.
     """
     return unless_stalled(_chunks(consensus, machines))
 
@@ -93,7 +101,10 @@ def _snapshot_parts(store: LogStore, meta: SnapshotMeta | None) -> Iterator[byte
 
 
 def _gather(parts: Iterator[bytes]) -> bytes:
-    """Join the next parts, so that small ones need no thread and no message each. Return nothing after the last."""
+    """Join the next parts into a larger piece, so that small parts need no thread and message each.
+
+    Return empty bytes after the last part.
+    """
     data = bytearray()
     for part in parts:
         data += part

@@ -1,6 +1,7 @@
-"""Checks a backup while it passes to a file, or to or from a pipe, so that nobody stores it for that.
+"""Checks a backup while it streams to a file, or to or from a pipe, so that the check needs no extra copy.
 
-On the way out, its hash is held back until all else is done. So whatever ends early is no backup to any reader.
+When a backup is written, its final hash is withheld until all else is done. So no reader accepts a backup that ended
+early.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ from orbit_lite.storage.rows import _load_entries
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-#: Gets a backup's description, and a machine's name and state. Returns False, or reads all pieces and returns True.
+#: Is offered a machine's state, with the backup's description and the machine's name. It either reads all pieces and
+#: returns True, or declines and returns False.
 Diverter: TypeAlias = Callable[[BackupReport, Past, str, Iterator[bytes]], bool]
 
 #: Bytes to read from a pipe at a time.
@@ -40,14 +42,14 @@ _PIPE_BYTES: Final = 1 << 20
 
 
 class Passage:
-    """Takes the pieces of a backup, and writes them on.
+    """Forwards the pieces of a backup to a writer while hashing them. It withholds the final hash until `finish`.
 
     Args:
-        write: gets the bytes, from first to last.
-        name: what errors call the backup.
+        write: Called with the bytes, from first to last.
+        name: What error messages call the backup.
 
     Attributes:
-        size: the bytes written so far.
+        size: The number of bytes written so far.
     """
 
     def __init__(self, write: Callable[[bytes], object], name: object = "the backup") -> None:
@@ -58,13 +60,23 @@ class Passage:
         self._held = b""  # the latest bytes, which are the hash if no more follow
 
     def add(self, piece: bytes) -> bytes:
-        """Take the next piece, and return the bytes that this has written. Raises OSError."""
+        """Write the next piece, except for the last bytes, which may be the hash. Return the bytes that were written.
+
+        Raises OSError.
+        """
         data = self._held + piece
         self._held = data[-DIGEST_BYTES:]
         return self._write(data[:-DIGEST_BYTES])
 
     def check(self, written: Iterator[bytes]) -> tuple[BackupReport, Past]:
-        """Describe the backup, from all that `add` returns. Raises StoreCorrupt, and what `written` raises."""
+        """Read the whole backup, verify its hash, and return its description and its cluster's history.
+
+        Args:
+            written: Yields the results of `add` for all pieces. Its exceptions propagate.
+
+        Raises:
+            StoreCorrupt: The backup is damaged.
+        """
         with io.BufferedReader(_Joined(written)) as source, as_damage(self._name):
             report, past = _read_log(self._name, source)
         for _ in written:
@@ -73,13 +85,13 @@ class Passage:
         return report, past
 
     def check_hash(self) -> str:
-        """Return the hash of a backup whose pieces were all added. Raises StoreCorrupt."""
+        """Verify the backup's hash after its last piece was added, and return it. Raises StoreCorrupt."""
         if self._held != self._digest.digest():
             raise StoreCorrupt(f"{self._name}: it is not what was written; take another backup")
         return self._held.hex()
 
     def finish(self, keys: str = "") -> None:
-        """End a backup that was checked, with these keys in it. Raises OSError."""
+        """Complete a backup that was checked: write the cluster's keys, if any, and the final hash. Raises OSError."""
         if keys:
             self._write(keys_part(keys))
         self._write(self._digest.digest())
@@ -92,13 +104,14 @@ class Passage:
 
 
 def read_pipe(pipe: IO[bytes], spool: Path, divert: Diverter, progress: Progress) -> Backup:
-    """Check a backup that can be read only once, and open it. Raises as `read_backup` does, and what `divert` raises.
+    """Read a backup from a pipe into the file `spool`, check it, and open it.
+
+    It raises as `read_backup` does, and exceptions of `divert` propagate.
 
     Args:
-        pipe: has the backup.
-        spool: the file that takes its place. The states that `divert` has taken are empty there.
-        divert: is offered each state, before the backup is known to be undamaged.
-        progress: gets the bytes that were read.
+        spool: The file that receives the copy. The states that `divert` has taken are empty there.
+        divert: Is offered each large machine's state, before the backup is known to be undamaged.
+        progress: Called with the number of bytes that were read.
     """
     passage = Passage(lambda _: progress("reading", passage.size), spool)
     written = map(passage.add, iter(partial(pipe.read, _PIPE_BYTES), b""))
@@ -124,7 +137,7 @@ def read_pipe(pipe: IO[bytes], spool: Path, divert: Diverter, progress: Progress
 
 
 def _read_log(name: object, source: IO[bytes]) -> tuple[BackupReport, Past]:
-    """Read a backup up to its states."""
+    """Read a backup's header, snapshot and entries, and stop before the states of the large machines."""
     header = read_header(name, source)
     entries: list[LogEntry] = []
     snapshot = pieces_of(source, header.snapshot.size if header.snapshot else 0)
@@ -139,7 +152,7 @@ def _noted(entries: Iterator[LogEntry], notes: list[LogEntry]) -> Iterator[LogEn
 
 
 class _Joined(io.RawIOBase):
-    """Pieces as one file."""
+    """Presents an iterator of byte strings as one readable file."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
         self._pieces = filter(None, pieces)
@@ -158,7 +171,11 @@ class _Joined(io.RawIOBase):
 
 
 class _Tee(io.BufferedReader):
-    """Copies what `read` and `readline` return to a file, while `is_copying`. digest: of the copy."""
+    """A reader that copies all that `read` and `readline` return to the file `out`, while `is_copying` is set.
+
+    Attributes:
+        digest: The hash of the copy.
+    """
 
     def __init__(self, source: io.RawIOBase, out: IO[bytes]) -> None:
         super().__init__(source)

@@ -1,4 +1,4 @@
-"""Reads what a log says of its cluster's certificates and earlier restores."""
+"""Replays a log or a backup to learn its cluster's certificates and earlier restores."""
 
 from __future__ import annotations
 
@@ -21,9 +21,14 @@ from orbit_lite.storage._inspection import reading
 
 
 class Past:
-    """What a log says about its cluster, besides the actors. Memory does not grow with their number.
+    """A cluster's certificates and earlier restores, replayed from its snapshot and log entries.
 
-    parts: the bytes of the snapshot. entries: those after it. Raises ParseError.
+    Actors are skipped, so memory does not grow with their number. The constructor raises ParseError for unreadable
+    data.
+
+    Args:
+        parts: The bytes of the snapshot.
+        entries: The entries after the snapshot.
     """
 
     def __init__(self, snapshot: SnapshotMeta | None, parts: Iterable[bytes], entries: Iterable[LogEntry]) -> None:
@@ -52,7 +57,7 @@ class Past:
 
     @classmethod
     def of_backup(cls, backup: Backup) -> Past:
-        """Read a backup."""
+        """Read the cluster's certificates and earlier restores from a backup."""
         return cls(backup.report.snapshot, backup.snapshot(), backup.entries)
 
     @classmethod

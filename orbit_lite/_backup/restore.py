@@ -1,10 +1,10 @@
-"""Makes the data directory of a cluster's first node, from a backup or from the store of a survivor.
+"""Makes the data directory of a new cluster's first node, from a backup or from the store of a surviving node.
 
-The log gets entries that end the old cluster's leases, node certificates and invitations. `Origin` has the rest. Since
-they are added to the old log, the ordinary rules of leases and certificates apply them, on every later member too.
+The old log gets further entries that end the old cluster's leases, node certificates and invitations. So the ordinary
+rules of leases and certificates apply them, on every later member too. What does not fit into the log is in `Origin`.
 
-A cluster with its own CA keeps its id: node certificates name the founding, so old nodes are refused. Any other one
-needs a new id for that, as does one with several founders, who cannot draw a founding.
+A cluster with its own CA keeps its id: node certificates name the cluster's founding, so old nodes are refused. Any
+other cluster needs a new id to refuse them. So does a cluster with several founders, who cannot draw a random founding.
 """
 
 from __future__ import annotations
@@ -45,10 +45,15 @@ from orbit_lite.storage.recovery import recover_store
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """How the new cluster begins.
+    """The plan for how a restored or recovered cluster begins.
 
-    commands: its first entries. has_authority: the old one had its own CA. has_keys: the new one begins with
-    keys. has_other_keys: of a CA that the log does not know. revoked: clients and operators with a revoked certificate.
+    Attributes:
+        commands: The new cluster's first entries.
+        has_authority: Whether the old cluster had its own CA.
+        has_keys: Whether the new cluster begins with the key of a CA.
+        has_other_keys: Whether that key belongs to a CA that the log does not know.
+        is_paused: Whether scheduled calls and runs are paused at the start.
+        revoked: The names of the clients and operators that have a revoked certificate.
     """
 
     configuration: Configuration
@@ -63,10 +68,11 @@ class Beginning:
 
 
 class Destination:
-    """The data directory that a restore makes. As a context manager, it removes what a failed one has added.
+    """The data directory that a restore fills. As a context manager, it removes what a failed restore has added.
 
-    The actors' records go straight to their file, so that the node's first start needs no second copy of them. The
-    store comes last, since it makes the other files count. Raises ConfigurationError if there is one already.
+    The actors' records go straight to their file, so that the node's first start needs no second copy of them. The Raft
+    store is created last, since the other files count only once it exists. The constructor raises ConfigurationError if
+    there is a store already.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -98,7 +104,7 @@ class Destination:
         _remove([*self._new_files, *(file for folder in made for file in folder.glob("*"))], self._new_folders)
 
     def take_records(self, index: int, pieces: Iterator[bytes]) -> None:
-        """Write the file of the actors' records, unless a pipe has brought them already. Raises OrbitError."""
+        """Write the file of the actors' records, unless it was already written from a pipe. Raises OrbitError."""
         if self._has_records:
             for _ in pieces:
                 pass
@@ -113,7 +119,10 @@ class Destination:
 def open_pipe(
     pipe: IO[bytes], spool: Path, destination_of: Callable[[BackupReport], Destination], progress: Progress
 ) -> Backup:
-    """Open a backup for `restore` that can be read only once. All but the actors' records waits in the file `spool`."""
+    """Read a backup from a pipe, and open it for `restore`.
+
+    The actors' records go straight to the destination. Everything else is copied to the file `spool`.
+    """
 
     def divert(report: BackupReport, past: Past, name: str, pieces: Iterator[bytes]) -> bool:
         if name != ACTORS or not past.is_of_nodes:
@@ -134,10 +143,13 @@ def restore(
     others: Collection[NodeId] = (),
     is_paused: bool = False,
 ) -> Beginning:
-    """Fill a data directory from a backup.
+    """Fill a data directory from a backup, for the first node of a new cluster.
 
-    others: the other founders. The newest keys and revocations of the moment's archive count.
-    Raises ConfigurationError, IoError, and the errors of `import_snapshot`.
+    If the moment is from a continuous backup, the newest keys and revocations of that archive are used. Raises
+    ConfigurationError, IoError, and the errors of `import_snapshot`.
+
+    Args:
+        others: The other founders of the new cluster.
     """
     backup, (newer, certificates) = moment.backup, moment.newest()
     keys, later = sources.find(backup, newer)
@@ -169,7 +181,7 @@ def restore(
 
 
 def _was_killed(data_dir: Path, keys: Keys) -> bool:
-    """Return whether the folder's keys are only what a killed restore has left: the same ones, which no node used."""
+    """Return whether the folder's keys are left from a killed restore: the same keys, which no node has used."""
     return not (data_dir / CLUSTER_FILE).exists() and Authority.read(data_dir / AUTHORITY_FILE) == keys.authority
 
 
@@ -187,7 +199,10 @@ def recover(
     is_paused: bool,
     confirm: Callable[[RecoveryReport], bool],
 ) -> tuple[RecoveryReport, Beginning]:
-    """Let a data directory's node go on alone, if `confirm` accepts the plan. Raises as `recover_unsafe` does."""
+    """Turn a surviving node's data directory into a new cluster of that node alone, if `confirm` accepts the plan.
+
+    Raises as `recover_unsafe` does.
+    """
     store = raft_directory(data_dir)
     found = describe(store)
     former = found.configuration
@@ -222,9 +237,11 @@ def _plan(
     later: Sequence[SecurityRecord],
     is_paused: bool,
 ) -> Beginning:
-    """Decide how the new cluster begins.
+    """Decide the new cluster's id, membership, first entries and trusted CAs.
 
-    suffix: makes a new id from the old one, if it needs one. later: the old one's certificates at other times.
+    Args:
+        suffix: Is appended to the old id if the cluster needs a new id.
+        later: The old cluster's records of certificates at other times.
     """
     record, former_id = past.certificates, "default" if former is None else former.cluster_id
     may_keep_id = bool(record.newest) and len(founders) == 1
@@ -283,7 +300,7 @@ def check_keys(past: Past, keys: Keys) -> None:
 
 
 def _with_authorities(origin: Origin, records: Sequence[SecurityRecord]) -> Origin:
-    """Return the origin with the CAs of the record that has seen most of the rotations."""
+    """Return the origin with the CAs from the most recent of these records: the one that has seen most rotations."""
     known = {digest for one in records for digest in (*one.authorities, *(it.authority for it in one.issued.values()))}
 
     def age(record: SecurityRecord) -> tuple[int, int, int]:
@@ -313,7 +330,11 @@ def _about_state(report: BackupReport, beginning: Beginning) -> Iterator[str]:
 
 
 def _about_certificates(beginning: Beginning, since: str) -> Iterator[str]:
-    """Yield what the new cluster does not know of the old one's certificates. since: what its knowledge ends with."""
+    """Yield warnings about what the new cluster does not know of the old cluster's certificates.
+
+    Args:
+        since: Describes the point at which its knowledge ends.
+    """
     if beginning.has_keys:
         yield (
             f"revocations and rotations of the CA after {since} are lost: repeat each `orbit-lite cert revoke` and "

@@ -56,7 +56,10 @@ _PREPARATION, _TRANSFER = 3600.0, 86_400.0
 
 @dataclass(frozen=True, slots=True)
 class KeyPlace:
-    """Where the keys go: into `file`; else into the backup, if there is a passphrase; else nowhere."""
+    """Where a backup saves the cluster's keys.
+
+    They go into `file` if that is set, and else into the backup if there is a passphrase. Otherwise they are not saved.
+    """
 
     file: Path | None = None
     passphrase: str | None = field(default=None, repr=False)
@@ -68,7 +71,10 @@ class KeyPlace:
 
 @contextmanager
 def backup_file(path: Path) -> Iterator[IO[bytes]]:
-    """Open a file that gets this name once it is whole. Delete what killed backups to it have left. Raises IoError."""
+    """Open a draft file that is renamed to `path` once it is whole. Raises IoError.
+
+    It first deletes the drafts that killed backups to the same path have left.
+    """
     with as_io_error(path):
         target = path.resolve()
         for draft in target.parent.glob(f"{glob.escape(target.name)}.{'[0-9a-f]' * 8}.new"):
@@ -84,9 +90,10 @@ def backup_file(path: Path) -> Iterator[IO[bytes]]:
 
 
 async def download(node: Remote, out: IO[bytes], place: KeyPlace, progress: Progress) -> Checked:
-    """Write a backup of a running node. Its end, without which no reader accepts it, follows once it is checked.
+    """Download a backup from a running node into `out`, and check it. Raises OrbitError, OSError.
 
-    Once the node has begun to send, it may be silent for its timeout. Raises OrbitError, OSError.
+    The final hash, without which no reader accepts the backup, is written only after the check. Once the node has begun
+    to send, it may be silent for at most `node.timeout`.
     """
     passage = Passage(out.write)
     async with node.connect() as channel:
@@ -131,7 +138,7 @@ async def _receive(
 
 
 def _check_room(out: IO[bytes], size: int) -> None:
-    """Raise OSError before a file fills its disk, which may be a node's."""
+    """Raise OSError if `out` is a file whose disk has no room for `size` bytes. That disk may be a node's."""
     if isinstance(out.name, str) and os.path.isfile(out.name):
         free = free_bytes(Path(out.name).parent)
         if free < size:
@@ -165,7 +172,11 @@ async def _fetch_keys(node: Remote, channel: Channel, report: BackupReport, reco
 
 
 def copy_store(data_dir: Path, out: IO[bytes], place: KeyPlace, *, everything: bool, progress: Progress) -> Checked:
-    """Write a backup of a stopped node, as `download` does. everything: include entries that may be uncommitted."""
+    """Write a checked backup of a stopped node's data directory to `out`.
+
+    Args:
+        everything: Whether to include entries that may be uncommitted.
+    """
     before = describe(raft_directory(data_dir))
     check_data_dir(data_dir, is_joining=False)
     if before.configuration is not None and len(before.configuration.members) == 1:
@@ -199,7 +210,7 @@ def copy_store(data_dir: Path, out: IO[bytes], place: KeyPlace, *, everything: b
 
 
 def _finish(passage: Passage, report: BackupReport, past: Past, keys: Keys | None, place: KeyPlace) -> Checked:
-    """Put the keys in their place, and end the backup."""
+    """Write the cluster's keys to their file or into the backup, and complete the backup with its hash."""
     if keys is not None and place.file is not None:
         write_private(place.file, keys.dump(place.passphrase), follows=True)
     passage.finish(keys.dump(place.passphrase) if keys is not None and place.file is None else "")

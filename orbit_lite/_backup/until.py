@@ -1,4 +1,4 @@
-"""The time of `restore --until`, as operators write it."""
+"""Parses and formats the time for `restore --until`, in the forms that operators write."""
 
 from __future__ import annotations
 
@@ -27,16 +27,22 @@ _DATE = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Until:
-    """A time that an operator has written, in Unix milliseconds; None: the latest. zone: None if it named none."""
+    """The time up to which an operator wants to restore a cluster.
+
+    Attributes:
+        unix_ms: The time in Unix milliseconds, or None for the latest moment.
+        zone: The time zone that the operator has named, or None.
+    """
 
     unix_ms: int | None = None
     zone: tzinfo | None = None
 
     @classmethod
     def parse(cls, text: str) -> Until:
-        """Read ISO 8601, the output of `date`, or how long ago; without a zone, this machine's.
+        """Parse ISO 8601, the output of `date`, or a duration ago. A time without a zone is in this machine's zone.
 
-        Raises ParseError, also if that zone has the time twice or never.
+        Raises:
+            ParseError: The text is no time, or a change of the clocks makes that time ambiguous or skips it.
         """
         try:
             written = _read(" ".join(trim(text).split()))
@@ -54,20 +60,20 @@ class Until:
         return cls((earlier - _EPOCH) // _MS, written.tzinfo)
 
     def show(self, unix_ms: int) -> str:
-        """Return a time in the operator's zone, as `parse` reads it."""
+        """Format a time in the operator's zone, in a form that `parse` accepts."""
         local = (_EPOCH + unix_ms * _MS).astimezone(self.zone)
         fraction = f".{unix_ms % 1000:03}" if unix_ms % 1000 else ""
         return f"{local:%Y-%m-%d %H:%M:%S}{fraction} {_offset(local)}"
 
     def describe(self, unix_ms: int) -> str:
-        """Return a time, and the zone that was assumed for it."""
+        """Format a time for a message, with a remark if it is the latest moment or its zone was assumed."""
         if self.unix_ms is None:
             return f"{self.show(unix_ms)} (the latest)"
         name = (_EPOCH + unix_ms * _MS).astimezone().tzname()
         return self.show(unix_ms) + ("" if self.zone else f" (assuming this machine's time zone, {name})")
 
     def spans(self, ranges: list[tuple[int, int]]) -> Iterator[str]:
-        """Yield each range of moments as text, in whole seconds if it has any."""
+        """Format each range of times as "from … to …", narrowed to whole seconds where that is possible."""
         for first, last in ranges:
             seconds = -(-first // 1000) * 1000, last // 1000 * 1000
             yield "from {} to {}".format(*map(self.show, seconds if seconds[0] <= seconds[1] else (first, last)))
@@ -95,7 +101,7 @@ def _read(text: str) -> datetime:
 
 
 def _in_zone(time: datetime, zone: str | None) -> datetime:
-    """Give a time its zone. A name such as IST has several meanings, so only this machine's counts."""
+    """Attach the named zone to a time. An abbreviation such as IST is ambiguous, so it must be this machine's zone."""
     if zone is None:
         return time
     if zone in ("UTC", "GMT", "Z"):

@@ -18,10 +18,13 @@ from orbit_lite._backup.restore import check_keys
 
 @dataclass(frozen=True, slots=True)
 class Checked:
-    """A checked backup file.
+    """The result of checking a backup file.
 
-    has_authority: its cluster has its own CA. keys: what there is to say of its keys, if it has any. left_out: entries
-    that its store has, and it has not. size: its bytes.
+    Attributes:
+        has_authority: Whether its cluster has its own CA.
+        keys: A description of its keys for the operator; empty if it has none.
+        left_out: The indices of the entries that the store has and the backup lacks.
+        size: The file's size in bytes.
     """
 
     report: BackupReport
@@ -32,7 +35,15 @@ class Checked:
 
 
 class CheckedArchive(NamedTuple):
-    """bases: how many are intact. ranges: see `Archive.ranges`. keys: as in `Checked`, of the newest intact base."""
+    """The result of checking the folder of a continuous backup.
+
+    Attributes:
+        bases: How many of its full backups are intact.
+        ranges: The (first, last) Unix milliseconds of each span of time that it can restore.
+        keys: A description of the keys of the newest intact full backup; empty if it has none.
+        damage: A sentence for each flaw.
+        doubts: A sentence for each finding that may be a flaw.
+    """
 
     bases: int
     ranges: list[tuple[int, int]]
@@ -47,7 +58,7 @@ def verify_file(file: Path, sources: KeySources, progress: Progress) -> Checked:
 
 
 def verify_pipe(pipe: IO[bytes], spool: Path, sources: KeySources, progress: Progress) -> Checked:
-    """Do the same for a backup that can be read only once. All but its states waits in the file `spool`."""
+    """Check a backup from a pipe, as `verify_file` does. All but the large machines' states is copied to `spool`."""
 
     def drop(report: BackupReport, past: Past, name: str, pieces: Iterator[bytes]) -> bool:
         for _ in pieces:
@@ -72,7 +83,7 @@ def _verify(backup: Backup, sources: KeySources) -> Checked:
 
 
 def verify_archive(folder: Path, sources: KeySources, progress: Progress) -> CheckedArchive:
-    """Check the folder of a following backup. Raises OrbitError if it cannot be read at all."""
+    """Check the folder of a continuous backup. Raises OrbitError if it cannot be read at all."""
     with reading(folder):
         archive = Archive(folder)
         archive.check_sizes()

@@ -1,4 +1,8 @@
-"""Conducts transactions: performs the duties that `coordinator` defines, over the log and the network."""
+"""Runs the coordinator's side of two-phase commit: does the I/O for the duties that `coordinator` defines.
+
+A transaction may also change this cluster's own actors. Those changes commit in one entry together with a write to the
+*marker*, a record that exists only for this transaction. Whether the marker was written decides the outcome.
+"""
 
 from __future__ import annotations
 
@@ -58,12 +62,16 @@ DECISION_TIME = 10.0
 #: Seconds until a participant that has not answered is asked again.
 _PAUSES = Backoff(0.5, longest=60.0, growth=2.0)
 
-#: Commits the changes of this cluster's actors together with one more, in one entry of the log. Raises OrbitError.
+#: Commits the changes of this cluster's actors and the given change in one entry of the log. Raises OrbitError.
 CommitOwn: TypeAlias = Callable[[Change], Awaitable[None]]
 
 
 class _Run:
-    """A transaction in progress. outcome: the future that its caller awaits."""
+    """The coordinator's state for one transaction in progress.
+
+    Attributes:
+        outcome: The future that the transaction's caller awaits.
+    """
 
     def __init__(self, begin: Begin, core: Coordinator) -> None:
         self.begin = begin
@@ -108,7 +116,11 @@ class _Run:
 
 @dataclass(eq=False, repr=False)
 class Conductor:
-    """The coordinator's side of a node. resources: the resources that take part without messages, by actor type."""
+    """Coordinates this node's two-phase commits: logs their decisions, and talks to their participants.
+
+    Attributes:
+        resources: The participants that are called directly instead of by messages, by actor type.
+    """
 
     ledger: Ledger
     sender: TransactionSender
@@ -149,7 +161,10 @@ class Conductor:
         return transaction in self._runs
 
     def take_over(self, begin: Begin) -> bool:
-        """Finish a transaction that another node or an earlier life of this one began. False: not now."""
+        """Start finishing a transaction that another node, or an earlier incarnation of this node, has begun.
+
+        Return False, and do nothing, if too many transactions are under way.
+        """
         if len(self._runs) >= MAX_RUNS:
             return False
         known = self.ledger.machine.state(begin.transaction.id)
@@ -159,7 +174,7 @@ class Conductor:
         return True
 
     def take(self, message: Vote | Acknowledge) -> None:
-        """Take a participant's answer. Raises ClusterError if nobody here waits for it."""
+        """Handle a participant's vote or acknowledgement. Raises ClusterError if no transaction here expects it."""
         run = self._runs.get(message.transaction_id.id)
         name = message.participant.addressable_type, str(message.participant.key)
         if run is None or (participant := run.names.get(name)) is None:
@@ -195,7 +210,10 @@ class Conductor:
             run.settle(TransactionInDoubt(f"the node stopped while {run.begin.transaction} committed"))
 
     async def _resume(self, run: _Run) -> None:
-        """Check whether our own changes decided the transaction. If not, it aborts: nobody counts its votes."""
+        """Decide an undecided transaction that was taken over: commit it if its marker record was written.
+
+        Otherwise abort it, because its votes were lost with its coordinator.
+        """
         marker = run.begin.marker
         if marker is not None and (await self._claim(marker)).version:
             run.core = Coordinator(run.core.participants, StateType.COMMITTING)
@@ -203,7 +221,7 @@ class Conductor:
             run.give_up("its coordinator has failed")
 
     async def _follow(self, run: _Run) -> bool:
-        """Perform the duties of the current state, and return when it has changed. Return True at the end."""
+        """Perform the duties of the transaction's state, and wait for the next state. Return whether it has ended."""
         core, state = run.core, run.core.state
         if state in (StateType.ABORTING, StateType.ABORTED):
             run.settle(TransactionAborted(core.reason, retryable=not core.refused))
@@ -324,7 +342,7 @@ class Conductor:
     # ------------------------------------------------------------ the marker of own changes
 
     async def _claim(self, marker: AddressableReference) -> Life:
-        """Return the marker's record. An in-flight commit of our own changes is refused from now on."""
+        """Claim and return the record whose write decides the outcome. That makes any write still in flight fail."""
         records = self._records_or_fail()
         return await insist(lambda: records.claim(marker))
 

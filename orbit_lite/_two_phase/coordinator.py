@@ -66,14 +66,21 @@ _NEXT: Mapping[tuple[StateType, Signal], StateType] = {
 
 
 class Coordinator:
-    """One transaction.
+    """The coordinator's state machine for one transaction. It does no I/O.
 
-    state: decides the duties. unanswered: participants that owe an answer. refused: those that voted NO and so have
-    nothing to undo. reason: why it was aborted.
+    Args:
+        participants: At least one participant.
+        state: Where to resume, for a transaction that another coordinator began.
+
+    Attributes:
+        state: The present state, which decides the duties.
+        unanswered: The participants that owe an answer.
+        refused: The participants that voted NO, and so have nothing to undo.
+        reason: Why the transaction was aborted.
     """
 
     def __init__(self, participants: Iterable[AddressableReference], state: StateType = StateType.PREPARING) -> None:
-        """participants: at least one. state: where to resume, for a transaction that another coordinator began."""
+        """Begin in `state`, with an answer due from every participant."""
         self.participants = frozenset(participants)
         self.state = state
         self.reason = ""
@@ -81,7 +88,7 @@ class Coordinator:
         self.refused: set[AddressableReference] = set()
 
     def vote(self, participant: AddressableReference, vote: TransactionVote) -> None:
-        """Count a vote. Only the first one of each participant counts, and only before the decision."""
+        """Count a participant's vote. Only its first vote counts, and only before the decision."""
         if self.state is not StateType.PREPARING or participant not in self.unanswered:
             return
         self.unanswered.discard(participant)
@@ -93,7 +100,7 @@ class Coordinator:
             self._move(Signal.LAST_YES)
 
     def give_up(self, reason: str) -> None:
-        """Abort, unless the outcome is decided."""
+        """Abort the transaction, unless its outcome is already decided."""
         if self.state is StateType.PREPARING:
             self.reason = reason
             self._move(Signal.NO)
@@ -104,7 +111,7 @@ class Coordinator:
         self._move(Signal.NOT_BEGUN)
 
     def overrule(self, reason: str) -> None:
-        """Follow the opposite decision, which was in the log before ours."""
+        """Switch to the opposite decision, because the log had that decision before ours."""
         self.reason = reason
         self._move(Signal.OVERRULED)
 

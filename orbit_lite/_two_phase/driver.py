@@ -50,16 +50,16 @@ SWEEP = 2.0
 
 
 class TwoPhaseCommit:
-    """Transactions with participants outside the cluster's log: Orbit-RS peers, databases, other clusters.
-
-    Args:
-        log: the consensus in which `machine` applies the entries.
-        is_alive: returns whether a node of this cluster is up, as far as this one knows.
-        actors: returns the resource for an actor of this cluster, or None.
-        check: raises OrbitError for a transaction whose outcome nobody could report; None: no check.
-        records: the records of this cluster's actors, for transactions that change them, too.
+    """Runs transactions with participants outside the cluster's log: Orbit-RS peers, databases, other clusters.
 
     It is the TransactionHandler for all messages of `OrbitTransactionService`.
+
+    Args:
+        log: The replicated log whose entries `machine` applies.
+        is_alive: Returns whether a node of this cluster is up, as far as this node knows.
+        actors: Returns the resource for an actor of this cluster, or None.
+        check: If given, raises OrbitError for a transaction whose outcome nobody could report.
+        records: The records of this cluster's actors, for transactions that change those actors, too.
     """
 
     def __init__(
@@ -104,12 +104,14 @@ class TwoPhaseCommit:
         """Carry out all operations or none, and return when that is decided. Participants may still be working.
 
         Args:
-            timeout: seconds in which all participants must vote.
-            own: commits changes of this cluster's actors, together with the change that it is given, in one entry of
-                the log. It is called when all participants are ready, and decides the outcome.
+            timeout: Seconds in which all participants must vote.
+            own: Commits the changes of this cluster's actors and the change that it is given, in one entry of the log.
+                It is called when all participants are ready, and its success decides the outcome.
 
-        Raises TransactionAborted: nothing has changed. TransactionInDoubt: the cluster became unreachable during the
-        decision; `machine.state` will show the outcome.
+        Raises:
+            TransactionAborted: Nothing has changed.
+            TransactionInDoubt: The cluster became unreachable during the decision. `machine.state` will show the
+                outcome.
         """
         timeout = seconds_of(timeout, "timeout")
         shares: dict[AddressableReference, tuple[TransactionOperation, ...]] = {}
@@ -126,7 +128,7 @@ class TwoPhaseCommit:
     # ------------------------------------------------------------ messages
 
     async def handle(self, target: AddressableReference, message: TransactionMessage, *, sender: NodeId) -> None:
-        """Handle a message; TransactionHandler. It may arrive any number of times."""
+        """Handle a message from a coordinator or a participant. The same message may arrive any number of times."""
         match message:
             case Prepare() | Commit() | Abort():
                 await self._participants.take(message, target, sender)
@@ -145,7 +147,7 @@ class TwoPhaseCommit:
         await self._sender.send_message(target, StatusResponse(transaction, TransactionState(state)), node=sender)
 
     async def status(self, transaction_id: str) -> tuple[TransactionState, tuple[AddressableReference, ...]] | None:
-        """Return what the log says about a transaction. See `TransactionHandler`."""
+        """Return a transaction's state and participants according to the log, or None if the log does not know it."""
         await self._log.read()
         if (known := self.machine.state(transaction_id)) is None:
             return None
@@ -153,11 +155,20 @@ class TwoPhaseCommit:
         return TransactionState(state), participants
 
     async def resolve(self, transaction_id: str, *, is_commit: bool, reason: str, operator: str = "") -> int:
-        """Decide for a coordinator that is lost for good. Return how many participants of this cluster waited.
+        """Commit or abort a transaction by an operator's decision, because its coordinator is lost for good.
 
-        Participants elsewhere may have the other outcome. reason, operator: stay in the log. Raises ClusterError if an
-        operator has decided otherwise before, and OrbitError if a participant cannot apply the decision now; it does so
-        later.
+        Participants in other clusters may have the other outcome.
+
+        Args:
+            reason: Why the operator has decided so. It is saved in the log.
+            operator: Who has decided. It is saved in the log.
+
+        Returns:
+            How many participants of this cluster were waiting for the outcome.
+
+        Raises:
+            ClusterError: An operator has decided otherwise before.
+            OrbitError: A participant cannot apply the decision now. It does so later.
         """
         held = self.machine.held_in(transaction_id)
         if held:
@@ -174,7 +185,7 @@ class TwoPhaseCommit:
         return len(held)
 
     async def write_down(self, transaction_id: str, *, is_commit: bool, reason: str, operator: str) -> None:
-        """Keep an operator's decision in the log. Raises ClusterError if there is another one."""
+        """Save an operator's decision in the log. Raises ClusterError if the log has the opposite decision."""
         decision = Resolution(transaction_id, is_commit, operator, reason, time.time_ns() // 1_000_000)
         counts = await self._ledger.write(decision)
         if counts != decision:
@@ -203,10 +214,10 @@ class TwoPhaseCommit:
             resolution=self.machine.resolved.get(transaction.id),
         )
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ starting and stopping
 
     def start(self) -> None:
-        """Begin to look for unfinished transactions: those of this node's earlier life, and those of dead nodes."""
+        """Start the background search for transactions that dead nodes or earlier incarnations left unfinished."""
         self._tasks.spawn(self._sweep(), "transactions")
 
     async def _sweep(self) -> None:

@@ -18,10 +18,11 @@ __all__ = ["Begin", "Close", "Decide", "End", "Entry", "Hold", "Refused", "decod
 
 @dataclass(frozen=True, slots=True)
 class Begin:
-    """A coordinator of this cluster begins a transaction.
+    """The log entry by which a coordinator of this cluster begins a transaction.
 
-    marker: the actor record that the coordinator's own changes write when they commit. That write decides the outcome.
-    None: the transaction has no changes of this cluster's actors.
+    Attributes:
+        marker: The actor record that is written together with the transaction's changes to this cluster's actors. That
+            write decides the outcome. None if the transaction changes no actors of this cluster.
     """
 
     transaction: TransactionId
@@ -31,7 +32,11 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Decide:
-    """The outcome of a transaction that has begun. id: the transaction's id, without its coordinator."""
+    """The log entry that decides the outcome of a transaction that has begun.
+
+    Attributes:
+        id: The transaction's id, without its coordinator.
+    """
 
     id: str
     is_commit: bool
@@ -40,16 +45,18 @@ class Decide:
 
 @dataclass(frozen=True, slots=True)
 class End:
-    """All participants have carried out the outcome."""
+    """The log entry that ends a transaction: all participants have carried out the outcome."""
 
     id: str
 
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """A participant of this cluster takes part in a transaction, and may vote YES from now on.
+    """The log entry by which a participant of this cluster joins a transaction. From now on it may vote YES.
 
-    attempt: a random id, by which a node recognises its own entry. since: Unix time in milliseconds.
+    Attributes:
+        attempt: A random id, by which a node recognises its own entry.
+        since: When the participant joined, in Unix milliseconds.
     """
 
     transaction: TransactionId
@@ -61,9 +68,10 @@ class Hold:
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """A participant has carried out the outcome, or has voted NO.
+    """The log entry that says that a participant has carried out the outcome, or has voted NO.
 
-    reason: why it voted NO, or why an operator decided instead of the coordinator.
+    Attributes:
+        reason: Why it voted NO, or why an operator decided instead of the coordinator.
     """
 
     transaction: TransactionId
@@ -74,7 +82,7 @@ class Close:
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """The reply to an entry without effect."""
+    """The state machine's reply to a log entry that it has refused, and that therefore had no effect."""
 
     reason: str
 
@@ -90,7 +98,7 @@ def encode(entry: Entry) -> bytes:
 
 
 def decode(data: bytes) -> Entry:
-    """Parse what `encode` returned. Raises ParseError for anything else."""
+    """Parse a log entry about a transaction from the JSON of `encode`. Raises ParseError for anything else."""
     try:
         return read_entry(_ENTRIES, data)
     except UNREADABLE as error:

@@ -40,14 +40,17 @@ __all__ = ["ActorResource", "HoldingJournal", "connect_two_phase"]
 
 _log = logging.getLogger("orbit_lite.transactions")
 
-#: Seconds between polls for the end of a transaction that holds an actor. They double: it may last for days.
+#: The first and the longest pause between polls for the end of a prepared actor's transaction, which may last for days.
 _LOOK, _LONGEST_LOOK = 0.05, 1.0
 
 
 class HoldingJournal(Journal):
-    """is_in_doubt: returns whether the transaction of this name, by which an actor is prepared, is open in the log.
+    """A journal that lets no actor be activated while a two-phase commit has prepared it.
 
-    catch_up: waits until this node has applied that log; None: a claim goes through the same log, and does so itself.
+    Args:
+        is_in_doubt: Returns whether the transaction of this name, which has prepared an actor, is open in the log.
+        catch_up: Waits until this node has applied that log. None if a claim goes through the same log, and so catches
+            up by itself.
     """
 
     def __init__(
@@ -64,7 +67,7 @@ class HoldingJournal(Journal):
         self.refused: set[tuple[AddressableReference, str]] = set()
 
     async def claim(self, actor: AddressableReference) -> Life:
-        """See `Records.claim`. Wait while a transaction holds the actor."""
+        """Begin a new activation of the actor, and return its record. Wait while a transaction has prepared it."""
         while True:
             life = await super().claim(actor)
             prepared = prepared_state(life.state)
@@ -73,7 +76,7 @@ class HoldingJournal(Journal):
             if self._catch_up is not None:
                 await self._catch_up()
             if not self._is_in_doubt(prepared.transaction):
-                # The call that holds the actor came after its transaction had ended, which therefore has aborted.
+                # The call that prepared the actor came after its transaction had ended, which therefore has aborted.
                 await self._end(actor, life, prepared, is_commit=False)
             await self._wait(actor, life, prepared.transaction)
 
@@ -88,7 +91,7 @@ class HoldingJournal(Journal):
             pause = min(2 * pause, _LONGEST_LOOK)
 
     async def release(self, actor: AddressableReference, transaction: str, *, is_commit: bool) -> None:
-        """Give an actor the state with or without the transaction's operations, if the transaction holds it."""
+        """Commit or abort an actor's prepared changes. Do nothing unless this transaction has prepared the actor."""
         is_released = False
         while not is_released:
             life = await super().claim(actor)
@@ -123,7 +126,7 @@ class HoldingJournal(Journal):
 
 
 class ActorResource:
-    """One durable actor as a participant; it is a Resource of `orbit_lite.transactions`."""
+    """Lets one durable actor take part in a two-phase commit. It implements `Resource`."""
 
     def __init__(self, actor: AddressableReference, caller: ActorCaller, records: HoldingJournal) -> None:
         self._actor = actor
@@ -161,7 +164,10 @@ def connect_two_phase(
     sender: TransactionSender,
     is_member: Callable[[NodeId], bool],
 ) -> TwoPhaseCommit:
-    """Return a node's two-phase commit: its actors take part in others' transactions, and others in theirs."""
+    """Create a node's `TwoPhaseCommit`, and connect it to the node's actors.
+
+    The actors can then take part in outside transactions, and their own transactions can have outside participants.
+    """
 
     def is_alive(node_id: NodeId) -> bool:
         return any(view.node.id == node_id and view.is_active for view in directory.members())
@@ -172,7 +178,7 @@ def connect_two_phase(
         return ActorResource(actor, actors, records) if is_hosted else None
 
     async def check(transaction: TransactionId) -> None:
-        """Raise OrbitError for a transaction that would hold an actor forever: its coordinator does not know it."""
+        """Raise OrbitError if the coordinator does not know this transaction, which would block an actor forever."""
         coordinator = transaction.coordinator
         await directory.resolve_node(coordinator)
         if is_member(coordinator):
@@ -181,7 +187,7 @@ def connect_two_phase(
                 raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
 
     def agreed_actor(actor: AddressableReference) -> AddressableReference:
-        """Ignore the sender's kind of key while a member does so.
+        """Return the actor that all members take this reference for: a string key, while any member ignores key kinds.
 
         Release 0.4.0 would prepare "7" beside 7 for a resent Prepare, and its state machine would fail when both end.
         """

@@ -24,7 +24,7 @@ _Result = TypeVar("_Result")
 
 
 async def insist(work: Callable[[], Awaitable[_Result]]) -> _Result:
-    """Retry a request to the cluster until it is answered. Raises permanent errors."""
+    """Retry a request to the cluster, with growing pauses, until it is answered. Permanent errors propagate."""
     failures = 0
     while True:
         try:
@@ -35,21 +35,24 @@ async def insist(work: Callable[[], Awaitable[_Result]]) -> _Result:
 
 
 class Ledger:
-    """The log, and this node's copy of the state that follows from it. The copy may lag behind: see `refresh`."""
+    """Writes entries about two-phase commits to the log, and has this node's copy of the resulting state.
+
+    The copy, `machine`, may lag behind the log until `refresh` returns.
+    """
 
     def __init__(self, log: TransactionLog, machine: DecisionMachine) -> None:
         self.machine = machine
         self._log = log
 
     async def write(self, entry: Entry) -> Entry:
-        """Write the entry, and return the one in effect; it is durable, and this node has applied it.
+        """Write an entry durably, and return the entry in effect: this entry, an earlier rival, or `Refused`.
 
-        An entry may be written twice: the second one has no effect. Raises OrbitError only if the log can never take
-        it, for example because the entry is too large.
+        This node has applied the entry by then. If an entry is written twice, the second has no effect. Raises
+        OrbitError only if the log can never take the entry, for example because it is too large.
         """
         data = encode(entry)
         return decode(await insist(lambda: self._log.propose(DECISIONS, data)))
 
     async def refresh(self) -> None:
-        """Return when this node's copy holds all that was written before the call."""
+        """Wait until this node's copy of the state has everything that was written before the call."""
         await self._log.read()

@@ -1,13 +1,13 @@
-"""The transactions of a cluster with participants outside its log, the same on every member.
+"""The replicated state of a cluster's two-phase commits, so that any node can finish what another node began.
 
-It is a state machine over the log, so any node can finish what another one began. The first decision about a
-transaction wins. A live coordinator that was presumed dead finds the transaction aborted when it tries to commit.
+It is a state machine over the log. The first decision about a transaction wins. So a live coordinator that was presumed
+dead finds the transaction aborted when it tries to commit.
 
 A transaction is kept until all its participants have acknowledged the outcome, however long that takes. After that, and
 if it never began, it counts as aborted: no participant that has committed can still ask about it.
 
 A participant that has finished stays known, so that an old message about its transaction changes nothing. When there
-are too many, the oldest is forgotten. Then everything that its coordinator began before counts as finished, by the
+are too many, the oldest is forgotten. Then everything that its coordinator began earlier counts as finished, by the
 coordinator's own clock.
 
 An operator's decision is logged first. Then any node can make the participants apply it.
@@ -33,7 +33,7 @@ __all__ = ["Branch", "DecisionMachine"]
 #: Maximum open transactions and participants, and maximum bytes of their operations.
 MAX_OPEN: Final = 100_000
 MAX_BYTES: Final = 64 * 1024 * 1024
-#: How many finished ones are remembered.
+#: How many finished transactions and participants are remembered.
 MAX_FINISHED: Final = 100_000
 #: Decisions of operators that are kept.
 _MAX_RESOLVED: Final = 1_000
@@ -51,12 +51,12 @@ _PIECE: Final = 500
 
 
 class DecisionMachine:
-    """The StateMachine of two-phase commit."""
+    """The replicated state machine that tracks two-phase commits: their participants, decisions and ends."""
 
     def __init__(
         self, *, max_open: int = MAX_OPEN, max_bytes: int = MAX_BYTES, max_finished: int = MAX_FINISHED
     ) -> None:
-        """The limits must be the same on all nodes."""
+        """Begin without transactions. All nodes must use the same limits, or their states would diverge."""
         self._max_open = max_open
         self._max_bytes = max_bytes
         self._max_finished = max_finished
@@ -93,7 +93,11 @@ class DecisionMachine:
         return MappingProxyType(self._resolved)
 
     def is_in_doubt(self, branch: str) -> bool:
-        """Return whether a participant of this cluster waits for the outcome. branch: from `branch_name`."""
+        """Return whether a participant of this cluster waits for the outcome of its transaction.
+
+        Args:
+            branch: The `branch_name` of the participant and its transaction.
+        """
         return branch in self._in_doubt
 
     def held_in(self, transaction: str) -> list[Hold]:
@@ -102,9 +106,12 @@ class DecisionMachine:
         return [hold for member in members if (hold := self._held.get((transaction, member))) is not None]
 
     def namesake(self, transaction: str, participant: AddressableReference) -> AddressableReference | None:
-        """Return the transaction's participant whose type and key have the same text. A waiting one comes first.
+        """Find the transaction's participant that has this type and the same key as text, such as 7 for "7".
 
-        participant: its key `is_ambiguous`.
+        A participant that still waits for the outcome is preferred. Return None if there is no such participant.
+
+        Args:
+            participant: An actor whose key `is_ambiguous`.
         """
         text = str(participant.key)
         found = None
@@ -124,7 +131,7 @@ class DecisionMachine:
         return self._decided.get(transaction) or self._ended.get(transaction)
 
     def branch(self, transaction: TransactionId, participant: AddressableReference) -> BranchState:
-        """Return what is known of a participant of this cluster."""
+        """Return the state of one participant of this cluster in one transaction."""
         branch = transaction.id, participant
         if branch in self._held:
             return BranchState.HELD
@@ -135,7 +142,7 @@ class DecisionMachine:
         return BranchState.UNKNOWN
 
     def state(self, transaction: str) -> tuple[StateType, tuple[AddressableReference, ...]] | None:
-        """Return a transaction's state and its known participants. None: nothing is known of it."""
+        """Return a transaction's state and its known participants, or None if the transaction is unknown."""
         begun, decision = self._begun.get(transaction), self.decision(transaction)
         if begun is not None:
             if decision is None:
@@ -155,10 +162,13 @@ class DecisionMachine:
         return StateType.COMMITTED if closed.is_commit else StateType.ABORTED, members
 
     def answer(self, transaction: TransactionId, node_id: NodeId) -> StateType | None:
-        """Return what to tell a participant that asks for the outcome; None: this cluster cannot know it.
+        """Return the state to report to a participant that asks for the outcome; None if this cluster cannot know it.
 
-        node_id: the node that is asked. A transaction that this cluster has coordinated and does not know has no
-        participant that may commit, even if participants of this cluster wait for it.
+        An unknown transaction that this cluster has coordinated counts as aborted, even if participants of this cluster
+        wait for it: none of its participants may commit.
+
+        Args:
+            node_id: The node that is asked.
         """
         known = self.state(transaction.id)
         if known is not None and known[0] is not StateType.PREPARED:
@@ -170,7 +180,10 @@ class DecisionMachine:
     # ------------------------------------------------------------ updates
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply an entry, and return the one in effect. Never raises."""
+        """Apply a log entry, and return the encoded entry in effect: this entry, an earlier rival, or `Refused`.
+
+        It never raises.
+        """
         try:
             entry = decode(data)
         except ParseError as error:
@@ -200,7 +213,7 @@ class DecisionMachine:
         return entry
 
     def _resolve(self, entry: Resolution) -> Resolution:
-        """Return the decision in effect: an operator cannot reverse an earlier one."""
+        """Record an operator's decision, and return the decision in effect. An earlier decision cannot be reversed."""
         earlier = self._resolved.get(entry.id, entry)
         if earlier.is_commit is not entry.is_commit:
             return earlier
@@ -219,7 +232,10 @@ class DecisionMachine:
         return self._begun.setdefault(id, entry)
 
     def _hold(self, entry: Hold, size: int) -> Entry:
-        """Return the hold in effect, without its operations, or how the participant has ended."""
+        """Record that a participant joins a transaction.
+
+        Return the `Hold` in effect without its operations, or `Close` if the participant has ended, or `Refused`.
+        """
         branch = entry.transaction.id, entry.participant
         match self.branch(entry.transaction, entry.participant):
             case BranchState.COMMITTED | BranchState.ABORTED:

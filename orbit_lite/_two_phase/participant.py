@@ -1,7 +1,7 @@
 """What a participant of a transaction does with each order of its coordinator: two-phase commit with presumed abort.
 
 `DUTIES` is the whole protocol. A participant logs that it takes part before it prepares anything, so that a crash
-leaves nothing behind that nobody remembers. Only the node that has written this votes. It votes YES once the changes
+leaves nothing behind that nobody remembers. Only the node that logged this may vote. It votes YES once the changes
 would survive a crash, and from then on only the coordinator decides. Finished transactions are remembered, so an order
 that arrives late or twice changes nothing.
 """
@@ -76,6 +76,10 @@ DUTIES: dict[tuple[BranchState, Order], tuple[Duty, ...]] = {
 
 
 def branch_name(transaction: str, participant: AddressableReference) -> str:
-    """Return the name under which a resource knows its part of a transaction. transaction: its id."""
+    """Return the unique name under which a resource knows one participant's part of a transaction.
+
+    Args:
+        transaction: The transaction's id.
+    """
     parts = repr((transaction, participant.addressable_type, str(participant.key)))
     return f"orbit-{blake2b(parts.encode(), digest_size=16).hexdigest()}"

@@ -1,4 +1,4 @@
-"""Takes part in the transactions of other coordinators: performs the duties that `participant` defines."""
+"""Runs the participants' side of two-phase commit: does the I/O for the duties that `participant` defines."""
 
 from __future__ import annotations
 
@@ -72,12 +72,19 @@ _ORDERS = {
 
 
 def coordinator_of(transaction: TransactionId) -> AddressableReference:
-    """Return the target of messages to a coordinator. Nodes recognise them by their kind and transaction."""
+    """Return the actor reference to which messages for a transaction's coordinator are addressed.
+
+    It is only a placeholder: nodes recognise these messages by their kind and their transaction.
+    """
     return AddressableReference("TransactionCoordinator", StringKey(transaction.id))
 
 
 async def attempt(work: Awaitable[None], participant: AddressableReference, timeout: float | None = None) -> None:
-    """Await a call to a resource. timeout: seconds; None: no limit. Raises OrbitError for any error."""
+    """Await a call to a resource, and convert any exception that is no OrbitError to InvocationFailed.
+
+    Args:
+        timeout: The most seconds to wait, or None for no limit.
+    """
     try:
         async with asyncio.timeout(timeout):
             await work
@@ -91,7 +98,7 @@ async def attempt(work: Awaitable[None], participant: AddressableReference, time
 
 
 class _Task:
-    """One order for one participant."""
+    """The details of one order (prepare, commit or abort) that a participant is carrying out."""
 
     def __init__(self, transaction: TransactionId, participant: AddressableReference, sender: NodeId) -> None:
         self.transaction = transaction
@@ -105,7 +112,11 @@ class _Task:
 
 @dataclass(eq=False, repr=False)
 class Participants:
-    """The participants' side of a node. find: returns the resource for an actor, or None."""
+    """Carries out coordinators' orders to prepare, commit or abort, for the participants on this node.
+
+    Attributes:
+        find: Returns the resource for an actor, or None.
+    """
 
     ledger: Ledger
     sender: TransactionSender
@@ -116,7 +127,7 @@ class Participants:
     agreed_actor: Callable[[AddressableReference], AddressableReference] = lambda actor: actor
     _working: dict[str, asyncio.Task[None]] = field(default_factory=dict)  # by `branch_name`
     _is_closed: bool = False
-    _ready: set[Branch] = field(default_factory=set)  # those for which this node has voted YES
+    _ready: set[Branch] = field(default_factory=set)  # the branches for which this node has voted YES
     #: By transaction: when to ask next, and how often it was asked.
     _questions: dict[str, tuple[float, int]] = field(default_factory=dict)
 
@@ -158,7 +169,7 @@ class Participants:
         return resource
 
     async def _carry_out(self, order: Order, task: _Task) -> None:
-        """Carry out each participant's orders one at a time, even if the caller leaves."""
+        """Carry out an order after the participant's earlier orders. It continues even if the caller is cancelled."""
         branch = task.name
         while (running := self._working.get(branch)) is not None:
             await asyncio.wait([running])
@@ -186,9 +197,10 @@ class Participants:
         await self._follow(state, order, task)
 
     async def _keep_participant(self, task: _Task) -> None:
-        """Direct an order to the actor that the transaction's first order with this text of a key has reached.
+        """Redirect an order to the actor that the transaction's first order for the same key, as text, has reached.
 
-        An upgrade of either cluster, or a newly declared kind, changes how a key is read while a transaction is open.
+        An upgrade of either cluster, or a newly declared kind of key, can change how a key is read while a transaction
+        is open.
         """
         machine = self.ledger.machine
         transaction = task.transaction.id
@@ -210,7 +222,7 @@ class Participants:
                 return
 
     async def _do(self, duty: Duty, state: BranchState, task: _Task) -> tuple[BranchState, Order] | None:
-        """Do one duty. Return None, or the row of the table that replaces the remaining duties."""
+        """Perform one duty. Return None to go on, or the (state, order) whose duties replace the remaining duties."""
         branch = task.transaction.id, task.participant
         match duty:
             case Duty.HOLD:
@@ -277,7 +289,10 @@ class Participants:
         await self._answer(task, Vote(task.transaction, task.participant, TransactionVote(vote, reason)))
 
     async def _answer(self, task: _Task, answer: Vote | Acknowledge) -> None:
-        """Send to the coordinator, or to the node that gave the order: it may have taken over from the coordinator."""
+        """Send a vote or acknowledgement to the coordinator.
+
+        If that fails, send it to the node that gave the order, which may have taken over from the coordinator.
+        """
         target = coordinator_of(task.transaction)
         try:
             await self.sender.send_message(target, answer, node=task.transaction.coordinator)
@@ -287,7 +302,11 @@ class Participants:
             await self.sender.send_message(target, answer, node=task.sender)
 
     def ask(self, now: float) -> None:
-        """Ask for the outcome of transactions whose coordinators are silent. now: seconds of the event loop."""
+        """Ask the coordinators for the outcomes that participants have waited too long for.
+
+        Args:
+            now: The event loop's time in seconds.
+        """
         held = {hold.transaction.id: hold for hold in self.ledger.machine.held.values()}
         self._questions = {id: when for id, when in self._questions.items() if id in held}
         left = MOST_QUESTIONS

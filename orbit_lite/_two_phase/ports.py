@@ -11,10 +11,10 @@ __all__ = ["Resource", "TransactionLog"]
 
 
 class Resource(Protocol):
-    """Something that can take part in a transaction: a database, or the actors of a type.
+    """Something that can take part in a two-phase commit: a database, or the actors of a type.
 
-    transaction: at most 38 letters, digits and '-', the same in all three calls, and unique. Each call may be repeated,
-    even on another node after a crash; then it must have no further effect.
+    The argument `transaction` is a unique name of at most 38 letters, digits and '-', and is the same in all three
+    methods. Each call may be repeated, even on another node after a crash. A repeated call must have no further effect.
     """
 
     async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:
