@@ -19,7 +19,7 @@ METHOD_OF: Final = f"{NOTE}method "
 #: The message that explains why answers and outcomes from before a restore confirm nothing.
 UNDONE: Final = "it ran before an operator's restore, which may have undone it: check, and repeat it under a new id"
 #: The prefix of a stored failure. No JSON text begins with it.
-_MARK: Final = "!"
+_FAILURE_PREFIX: Final = "!"
 #: The prefix of a stored UniqueViolation, after that of the failure. No `InvocationFailed.raised` begins with it.
 _UNIQUE: Final = "unique "
 #: Matches a UniqueViolation's message up to the actor that has the value, and captures that actor's type.
@@ -41,14 +41,14 @@ class Failure(NamedTuple):
     def to_answer(self) -> str:
         """Encode the failure as the text that the store keeps. `failure_in` decodes it."""
         kind = _UNIQUE + json.dumps(self.violation) if self.violation else self.raised
-        return f"{_MARK}{kind}\n{self.message}"
+        return f"{_FAILURE_PREFIX}{kind}\n{self.message}"
 
 
 def failure_in(answer: str) -> Failure | None:
     """Decode a stored answer as a `Failure`, or return None if the answer is a successful result."""
-    if not answer.startswith(_MARK):
+    if not answer.startswith(_FAILURE_PREFIX):
         return None
-    kind, _, message = answer[len(_MARK) :].partition("\n")
+    kind, _, message = answer[len(_FAILURE_PREFIX) :].partition("\n")
     if kind.startswith(_UNIQUE):
         return Failure(message, violation=tuple(json.loads(kind[len(_UNIQUE) :])))
     return Failure(message, kind)

@@ -322,12 +322,12 @@ class Journal:
             record = state.version_of(name)
             return None if record is None else state.life(name, record[0])
 
-        life = await self._store.read(look)
+        claimed = await self._store.read(look)
         if name in self._held:
             return None
-        if life is None:
+        if claimed is None:
             return Life(UNCLAIMED) if self._has_version_5 else None
-        return life if prepared_state(life.state) is None else None
+        return claimed if prepared_state(claimed.state) is None else None
 
     async def _calls_after(self, position: tuple[int, int], limit: int) -> Sequence[tuple[int, int, LaterCall]]:
         calls: list[lite.RecordedCall] = []
@@ -361,16 +361,16 @@ class Journal:
         name = actor_to_text(actor)
         if (early := self._early.pop(name, None)) is not None:
             with suppress(OrbitError):
-                return await self._life(name, await early)
+                return await self._claimed_record(name, await early)
         if (released := self._held.get(name)) is not None:
             await released.wait()
-        return await self._life(name, await self._ask("claims", _encoded(name)))
+        return await self._claimed_record(name, await self._ask("claims", _encoded(name)))
 
-    async def _life(self, name: str, epoch: int) -> Life:
+    async def _claimed_record(self, name: str, epoch: int) -> Life:
         self._claimed += 1
-        if (life := await self._store._life(name, epoch)) is None:
+        if (claimed := await self._store._claimed_record(name, epoch)) is None:
             raise _refusal("another node has claimed the actor since")
-        return life
+        return claimed
 
     def _claim_early(self, actor: AddressableReference) -> None:
         """Claim an actor in the same entry that places it on this node. `claim` or `_drop_claim` must follow.
@@ -381,7 +381,7 @@ class Journal:
         if (name := actor_to_text(actor)) not in self._early and name not in self._held:
             self._early[name] = self._ask("claims", _encoded(name))
 
-    def _early_life(self, name: str) -> Life | None:
+    def _early_record(self, name: str) -> Life | None:
         """Return the record from the actor's early claim, if that claim is decided and still the latest; else None."""
         if (early := self._early.get(name)) is not None and early.done() and isinstance(self._store, RecordsMachine):
             with suppress(OrbitError):
@@ -390,17 +390,17 @@ class Journal:
 
     def _take_claim(self, actor: AddressableReference) -> Life | None:
         """Use up the actor's early claim, and return what `claim` would. Return None if `claim` would have to wait."""
-        life = self._early_life(name := actor_to_text(actor))
-        if life is None or prepared_state(life.state) is not None:
+        claimed = self._early_record(name := actor_to_text(actor))
+        if claimed is None or prepared_state(claimed.state) is not None:
             return None
         del self._early[name]
         self._claimed += 1
-        return life
+        return claimed
 
     def _drop_claim(self, actor: AddressableReference) -> None:
         """Give up the actor's early claim, if it has one. Delete a record that holds only that claim."""
-        if (life := self._early_life(name := actor_to_text(actor))) is not None and not life.version:
-            self.commit(ChangeSet((Change(actor, life.epoch, 0, 1),)))
+        if (claimed := self._early_record(name := actor_to_text(actor))) is not None and not claimed.version:
+            self.commit(ChangeSet((Change(actor, claimed.epoch, 0, 1),)))
         self._early.pop(name, None)
 
     def _place(self, actor: AddressableReference, node_id: NodeId) -> asyncio.Future[Any] | None:

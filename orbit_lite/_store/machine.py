@@ -224,7 +224,7 @@ class RecordsMachine:
         """Run a query function on the records, and return its result."""
         return self.ask(lambda state: question(self._unless_emptied(state)))
 
-    async def _life(self, actor: str, epoch: int) -> Life | None:
+    async def _claimed_record(self, actor: str, epoch: int) -> Life | None:
         """Return the actor's record for the activation with this epoch, or None if the actor was claimed again."""
         return self.ask(lambda state: self._unless_emptied(state).life(actor, epoch))
 

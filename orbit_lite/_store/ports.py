@@ -62,7 +62,7 @@ class Store(Protocol):
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the records. It may run several times, and must change nothing."""
 
-    async def _life(self, actor: str, epoch: int) -> Life | None:
+    async def _claimed_record(self, actor: str, epoch: int) -> Life | None:
         """Return the actor's record for the activation that this node's claim has just begun.
 
         Return None if that activation is known to have ended.

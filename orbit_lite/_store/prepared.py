@@ -30,7 +30,7 @@ __all__ = ["PREPARED", "PreparedState", "aborted", "committed", "committed_state
 #: collection has such a name.
 PREPARED: Final = "prepared state"
 #: Begins the record of a prepared actor. Neither JSON nor a protobuf message begins with it.
-_MARK: Final = b"\x00"
+_PREFIX: Final = b"\x00"
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,15 +52,15 @@ class PreparedState:
     def to_bytes(self) -> bytes:
         """Encode this as an actor's record, for `prepared_state` to decode. Without parts, every release reads it."""
         items = [self.transaction, _text(self.before), _text(self.after)]
-        return _MARK + json.dumps([*items, self.parts] if self.parts else items).encode()
+        return _PREFIX + json.dumps([*items, self.parts] if self.parts else items).encode()
 
 
 def prepared_state(record: bytes | None) -> PreparedState | None:
     """Decode the record of an actor that a two-phase commit has prepared. Return None for any other record."""
-    if record is None or not record.startswith(_MARK):
+    if record is None or not record.startswith(_PREFIX):
         return None
     try:
-        transaction, before, after, *parts = json.loads(record[len(_MARK) :])
+        transaction, before, after, *parts = json.loads(record[len(_PREFIX) :])
         return PreparedState(transaction, b64decode(before, validate=True), b64decode(after, validate=True), *parts)
     except (ValueError, TypeError) as error:
         raise StorageError(f"the record of a prepared actor is damaged: {error}") from error

@@ -350,8 +350,8 @@ class Conductor:
         records = self._records_or_fail()
 
         async def drop() -> None:
-            life = await records.claim(marker)
-            await records.commit(ChangeSet([Change(marker, life.epoch, life.version, life.version + 1)]))
+            claimed = await records.claim(marker)
+            await records.commit(ChangeSet([Change(marker, claimed.epoch, claimed.version, claimed.version + 1)]))
 
         await insist(drop)
 

@@ -69,23 +69,23 @@ class HoldingJournal(Journal):
     async def claim(self, actor: AddressableReference) -> Life:
         """Begin a new activation of the actor, and return its record. Wait while a transaction has prepared it."""
         while True:
-            life = await super().claim(actor)
-            prepared = prepared_state(life.state)
+            claimed = await super().claim(actor)
+            prepared = prepared_state(claimed.state)
             if prepared is None:
-                return life
+                return claimed
             if self._catch_up is not None:
                 await self._catch_up()
             if not self._is_in_doubt(prepared.transaction):
                 # The call that prepared the actor came after its transaction had ended, which therefore has aborted.
-                await self._end(actor, life, prepared, is_commit=False)
-            await self._wait(actor, life, prepared.transaction)
+                await self._end(actor, claimed, prepared, is_commit=False)
+            await self._wait(actor, claimed, prepared.transaction)
 
-    async def _wait(self, actor: AddressableReference, life: Life, transaction: str) -> None:
+    async def _wait(self, actor: AddressableReference, claimed: Life, transaction: str) -> None:
         """Wait until the transaction has ended, or the actor's record has changed."""
         name, pause = actor_to_text(actor), _LOOK
         while self._is_in_doubt(transaction):
             record = await self._store.read(lambda state: state.record(name))
-            if record is None or record[1] != life.version:
+            if record is None or record[1] != claimed.version:
                 return
             await asyncio.sleep(pause)
             pause = min(2 * pause, _LONGEST_LOOK)
@@ -94,31 +94,33 @@ class HoldingJournal(Journal):
         """Commit or abort an actor's prepared changes. Do nothing unless this transaction has prepared the actor."""
         is_released = False
         while not is_released:
-            life = await super().claim(actor)
-            prepared = prepared_state(life.state)
+            claimed = await super().claim(actor)
+            prepared = prepared_state(claimed.state)
             if prepared is None or prepared.transaction != transaction:
                 return
-            is_released = await self._end(actor, life, prepared, transaction, is_commit=is_commit)
+            is_released = await self._end(actor, claimed, prepared, transaction, is_commit=is_commit)
 
     async def _end(
-        self, actor: AddressableReference, life: Life, prepared: PreparedState, name: str = "", *, is_commit: bool
+        self, actor: AddressableReference, claimed: Life, prepared: PreparedState, name: str = "", *, is_commit: bool
     ) -> bool:
         """Write the outcome for a prepared actor. Return False if somebody has claimed it meanwhile."""
         try:
             if is_commit:
-                change = committed(actor, life, prepared, await self._parts(actor, life) if prepared.parts else ())
+                change = committed(
+                    actor, claimed, prepared, await self._parts(actor, claimed) if prepared.parts else ()
+                )
             else:
-                change = aborted(actor, life, prepared)
+                change = aborted(actor, claimed, prepared)
             await self.commit(ChangeSet([change], name, begun=self.index))
         except CommitRefused:
             return False
         return True
 
-    async def _parts(self, actor: AddressableReference, life: Life) -> list[bytes]:
+    async def _parts(self, actor: AddressableReference, claimed: Life) -> list[bytes]:
         parts: list[bytes] = []
         start = b""
         while True:
-            [page] = cast("list[RowPage]", await self.read([ScanRows(actor, life.epoch, PREPARED, start)]))
+            [page] = cast("list[RowPage]", await self.read([ScanRows(actor, claimed.epoch, PREPARED, start)]))
             parts += [part or b"" for _, part in page.rows]
             if not page.has_more:
                 return parts

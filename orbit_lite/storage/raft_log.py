@@ -70,7 +70,7 @@ class SqliteLogStore:
         """Wrap a database that is already open. Callers use `SqliteLogStore.open` instead."""
         self.directory = database.folder
         self._database = database
-        self._life = ""
+        self._incarnation = ""
         #: Returns whether a downgrade to release 0.2.0, which refuses a tail file, is impossible anyway.
         self._may_have_tail: Callable[[], bool] = lambda: False
         self._draft: _Draft | None = None
@@ -103,7 +103,7 @@ class SqliteLogStore:
             with database.preparation() as connection:  # drop the rows of snapshots whose writing was interrupted
                 snapshots.drop_unreferenced(connection, database.state)
             store = cls(database)
-            store._begin_life()
+            store._begin_incarnation()
             undo.pop_all()
         return store
 
@@ -124,7 +124,7 @@ class SqliteLogStore:
             raise InternalError("only import_snapshot makes a store that begins with a snapshot")
         create_store(Path(directory), stored, ())
 
-    def _begin_life(self) -> None:
+    def _begin_incarnation(self) -> None:
         """Begin a new incarnation: durably count this opening, so that peers can recognize an older copy of the store.
 
         A copy that was made earlier will get the same number or a smaller one.
@@ -134,7 +134,7 @@ class SqliteLogStore:
         with self._database.transaction() as transaction:
             transaction.state = transaction.state._replace(lives=before + 1)
         self._database.settle()
-        self._life = f"{before + 1}-{uuid4().hex[:8]}"
+        self._incarnation = f"{before + 1}-{uuid4().hex[:8]}"
 
     @property
     def _is_of_first_release(self) -> bool:
@@ -168,7 +168,7 @@ class SqliteLogStore:
 
     @property
     def life(self) -> str:
-        return self._life
+        return self._incarnation
 
     @property
     def is_empty(self) -> bool:

@@ -245,7 +245,7 @@ class Excerpt:
         self._presumed: set[bytes] = set()
         #: The records after the entry, and the activations that its claims have begun.
         self.applied: RecordsState
-        self.lives: dict[str, Life | None] = {}
+        self.claimed_records: dict[str, Life | None] = {}
 
     def state(self) -> RecordsState:
         """Return a `RecordsState` that reads from this excerpt, and clear `missing`.
@@ -328,7 +328,7 @@ class Excerpt:
         self.stale = set(_stale(state, entry, reply, read[self._records])) if is_new else set()
         call_entries = self._call_entries(state.recent, read[CALLS]) if state.recent.calls else {}
         if entry.claims and is_new and not self.missing:  # answers are read after the record that covers them
-            self._begin_lives(state, entry.claims, read[self._records])
+            self._note_claimed_records(state, entry.claims, read[self._records])
         if self.missing:
             self._ask_for_whole_commits(entry)
         if self.missing or not is_new:
@@ -360,11 +360,11 @@ class Excerpt:
             if not self.missing.isdisjoint(lookups):
                 self.missing |= lookups.difference(self.found)
 
-    def _begin_lives(self, state: RecordsState, claims: Sequence[str], before: Container[bytes]) -> None:
+    def _note_claimed_records(self, state: RecordsState, claims: Sequence[str], before: Container[bytes]) -> None:
         for actor in claims:
             if self._is_presuming and key_of(actor) not in before:
                 self.found[_BY_ID[REPEATED], key_of(actor)] = ()
-            self.lives[actor] = state.life(actor, state.head.index)
+            self.claimed_records[actor] = state.life(actor, state.head.index)
 
     def _changed_records(self, state: RecordsState, before: Mapping[bytes, RecordRow]) -> Iterator[_Changed]:
         recent = state.recent

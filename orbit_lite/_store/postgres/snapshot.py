@@ -34,7 +34,7 @@ SELECT id, result, (
     SELECT result FROM $schema.answers
     WHERE id = CASE WHEN substr(kept.id, 1, 1) = '=' AND substr(kept.id, 67, 1) = ' ' AND substr(kept.id, 34, 1) != ' '
     THEN substr(kept.id, 1, 33) || substr(kept.id, 67) ELSE '{METHOD_OF}' || kept.id END
-) AS mark FROM $schema.answers kept WHERE id >= :start AND id < :end
+) AS note FROM $schema.answers kept WHERE id >= :start AND id < :end
 """
 _OUTCOMES: Final = "SELECT id, result FROM $schema.transactions WHERE id >= :start AND id < :end AND length(result) > 4"
 _CALLS: Final = (
@@ -92,10 +92,10 @@ class _PostgresSnapshot:
             start, number = rows[-1][:2]
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
-        for key, result, mark in self._by_id(_ANSWERS, "result", b"", b"\xff"):
-            if result and mark and len(key) <= PLAIN:  # a longer one has lost the end of its actor's name
+        for key, result, note in self._by_id(_ANSWERS, "result", b"", b"\xff"):
+            if result and note and len(key) <= PLAIN:  # a longer one has lost the end of its actor's name
                 names, _, size = key.decode().rpartition(" ")
-                yield names[-int(size) :], names[: -int(size) - 1], result.decode(), mark.decode()
+                yield names[-int(size) :], names[: -int(size) - 1], result.decode(), note.decode()
 
     def outcomes(self) -> Iterator[tuple[str, str]]:
         for key, result in self._by_id(_OUTCOMES, "result", b"", b"\xff"):

@@ -68,7 +68,7 @@ _NUMBERS_KEPT: Final = 10.0
 #: Seconds for which a read is retried.
 _READ_PATIENCE: Final = 2.0
 #: The most activations that are queued for a check, and the most that are remembered as ended.
-_MOST_LIVES: Final = 1_000
+_MAX_ACTIVATIONS: Final = 1_000
 _EPOCHS: Final = "SELECT id, epoch FROM $schema.records WHERE id = ANY(:keys::BYTEA[])"
 _END_EPOCH: Final = "UPDATE $schema.records SET epoch = greatest(epoch + 1, :index) WHERE id = :id AND epoch = :epoch"
 #: A commit whose wait for the standby was interrupted is visible, and a failover would lose it. A write waits again.
@@ -114,7 +114,7 @@ class PostgresStore:
         self._check_members = check_members
         self.presence = Presence(str(database))
         self._seen = SeenRecords()
-        self._lives: dict[str, Life | None] = {}  # of the last entry's claims, until they are asked for
+        self._claimed_records: dict[str, Life | None] = {}  # of the last entry's claims, until they are asked for
         self._numbers = range(0)  # for scheduled calls
         self._drawn_at = -math.inf
         self._authors: defaultdict[str, Author] = defaultdict(Author)
@@ -195,7 +195,7 @@ class PostgresStore:
         Args:
             writes: The entry's writes, or None if an earlier attempt has already made them.
         """
-        self._lives = excerpt.lives
+        self._claimed_records = excerpt.claimed_records
         if writes and excerpt.version > 1:
             excerpt.note_written(writes, self._seen)
         first_due = 0 if writes is None else excerpt.applied.first_due
@@ -248,8 +248,8 @@ class PostgresStore:
                 self._note_ended([(actor, epoch)])
 
     def _note_ended(self, ended: Collection[tuple[str, int]]) -> None:
-        if news := [life for life in ended if life not in self._ended]:
-            self._ended = dict.fromkeys([*self._ended, *news][-_MOST_LIVES:])
+        if news := [activation for activation in ended if activation not in self._ended]:
+            self._ended = dict.fromkeys([*self._ended, *news][-_MAX_ACTIVATIONS:])
             self.on_ended([actor for actor, _ in news])
 
     def _excerpt(self) -> Excerpt:
@@ -272,11 +272,11 @@ class PostgresStore:
         """Run a query function on the records, loading the rows that it needs. The function may run several times."""
         return await self._patiently(lambda: self._read(question))
 
-    async def _life(self, actor: str, epoch: int) -> Life | None:
+    async def _claimed_record(self, actor: str, epoch: int) -> Life | None:
         """Return the actor's record for the activation with this epoch, or None if the actor was claimed again."""
-        life = self._lives.pop(actor, None)
-        if life is not None and life.epoch == epoch:
-            return life
+        claimed = self._claimed_records.pop(actor, None)
+        if claimed is not None and claimed.epoch == epoch:
+            return claimed
         return await self.read(lambda state: state.life(actor, epoch))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
@@ -366,7 +366,7 @@ class PostgresStore:
 
     def is_alive(self, actor: str, epoch: int) -> bool:
         """Return False if the activation with this epoch is known to have ended. The next `poll` checks it."""
-        if len(self._doubted) < _MOST_LIVES:
+        if len(self._doubted) < _MAX_ACTIVATIONS:
             self._doubted.add((actor, epoch))
         return (actor, epoch) not in self._ended
 
@@ -375,10 +375,10 @@ class PostgresStore:
 
         A transaction is slow if it has kept actors locked since the last poll.
         """
-        lives, self._doubted = self._doubted, set()
-        if lives:
-            epochs = dict(await self.database.reader.run(_EPOCHS, keys=[key_of(actor) for actor, _ in lives]))
-            self._note_ended([(actor, epoch) for actor, epoch in lives if epochs.get(key_of(actor)) != epoch])
+        doubted, self._doubted = self._doubted, set()
+        if doubted:
+            epochs = dict(await self.database.reader.run(_EPOCHS, keys=[key_of(actor) for actor, _ in doubted]))
+            self._note_ended([(actor, epoch) for actor, epoch in doubted if epochs.get(key_of(actor)) != epoch])
         before, self._awaited = self._awaited, {name for _, wanted in self._listeners for name in wanted}
         slow = before & self._awaited
         excerpt = self._excerpt()

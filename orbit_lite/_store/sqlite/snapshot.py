@@ -61,8 +61,8 @@ class _SqliteSnapshot:
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
         return self._execute(
-            "SELECT actor, kept.call, kept.result, mark.result FROM results kept CROSS JOIN results mark"
-            " USING (span, actor) WHERE actor != '' AND mark.call = CASE WHEN kept.call LIKE '=%'"
+            "SELECT actor, kept.call, kept.result, note.result FROM results kept CROSS JOIN results note"
+            " USING (span, actor) WHERE actor != '' AND note.call = CASE WHEN kept.call LIKE '=%'"
             " AND length(kept.call) = 66 THEN substr(kept.call, 1, 33) ELSE ? || kept.call END",
             (METHOD_OF,),
         )
