@@ -93,6 +93,13 @@ class Order:
 class Return(Order):
     """Another type, whose runs wait for the same stock."""
 
+    @workflow
+    async def reorder(self, count: int) -> None:
+        async def launch_all() -> None:
+            await launch(self.context, "work", range(1_000, 1_000 + count))
+
+        await self.context.step("launch", launch_all)
+
 
 @pytest.fixture(autouse=True)
 def _count_upkeep(monkeypatch):
@@ -280,6 +287,17 @@ async def test_a_backlog_slows_only_the_launches_of_its_own_type(node, method):
     await slowed
     busy.cancel()
     assert counts["rounds"] > 200
+
+
+@virtual_time
+async def test_a_step_launches_beside_a_backlog_of_the_same_type(node):
+    await launch(node, "buy", range(120))
+    await asyncio.sleep(1)
+    busy = asyncio.create_task(keep_loop_busy(0.015))
+    await node.actor(Return, 0).reorder(50)
+    busy.cancel()
+    await asyncio.sleep(1)
+    assert len(begun) == 50
 
 
 @virtual_time
