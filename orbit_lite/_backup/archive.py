@@ -262,7 +262,7 @@ class Archive:
             raise NotKept(next(iter(self.damage), ""))
 
     def leftovers(self, after: int) -> Iterator[LogEntry]:
-        """Yield every intact entry after an index, also those beyond a gap."""
+        """Yield every intact log entry after an index, including the entries beyond a gap in the archive."""
         for batch, data in self.batches(after):
             if batch.last > after:
                 yield from islice(_load_entries(BytesIO(data)), max(0, after - batch.after), batch.length)

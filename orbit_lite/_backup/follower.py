@@ -307,7 +307,7 @@ class Follower:
             await asyncio.sleep(_POLL / 4 if self._base is None else _POLL)
 
     def _resumed_base(self) -> Base | None:
-        """Return the newest base if it and all entries since are intact."""
+        """Return the archive's newest full backup if it and all entries after it are intact; else None."""
         archive = Archive(self.folder)
         for base in archive.bases()[-1:]:
             try:

@@ -112,7 +112,7 @@ class Keys:
 
 
 def _derive(passphrase: str, salt: str, rounds: int) -> tuple[str, bytes]:
-    """Return the password of the key, and the secret of the HMAC."""
+    """Derive two secrets from a passphrase: the password of the CA's key, and the secret for the HMAC."""
     typed = unicodedata.normalize("NFC", passphrase).encode()
     derived = hashlib.pbkdf2_hmac("sha512", typed, salt.encode(), rounds)
     return derived[:32].hex(), derived[32:]

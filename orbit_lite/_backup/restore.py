@@ -294,7 +294,7 @@ def _plan(
 
 
 def check_keys(past: Past, keys: Keys) -> None:
-    """Raise ConfigurationError if a restore of this log would refuse the keys."""
+    """Raise ConfigurationError if a restore would refuse these keys, because the cluster no longer trusts them."""
     if past.certificates.newest:
         with_keys(_with_authorities(Origin(cluster_id="", founding=""), [past.certificates]), keys)
 

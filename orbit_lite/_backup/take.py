@@ -155,7 +155,7 @@ async def _count_seconds(progress: Progress) -> None:
 
 
 async def _fetch_keys(node: Remote, channel: Channel, report: BackupReport, record: SecurityRecord) -> Keys:
-    """Return the current keys, from this node or else from a voter."""
+    """Download the key of the cluster's current CA, from this node or else from another member."""
     roots = await EnrolmentClient(channel).roots()
     digest, problem = fingerprint(roots[-1]) if roots else record.newest, ""
     authority = await EnrolmentClient(channel).fetch_authority(digest)

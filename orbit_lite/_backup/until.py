@@ -84,7 +84,7 @@ def _offset(time: datetime) -> str:
 
 
 def _read(text: str) -> datetime:
-    """Return a time, which has no zone if the text has none. Raises ValueError, ParseError."""
+    """Parse a time in any accepted form. It is naive if the text names no zone. Raises ValueError, ParseError."""
     if found := _ISO.fullmatch(text.upper()):
         return _in_zone(datetime.fromisoformat(found["time"]), found["zone"])
     if (found := _DATE.fullmatch(text.upper())) and (

@@ -128,7 +128,10 @@ class IndexEntries:
         self.replace(actor, pack_index_keys([*kept, *new]))
 
     def refusal(self, changes: Sequence[Change]) -> lite.RefusedCommit | None:
-        """Return why a unique key forbids a commit, or None. Only the keys after all of its changes count."""
+        """Return a refusal if a commit would duplicate a unique key, or that index is not ready; else None.
+
+        Only the keys that remain after all of the commit's changes count.
+        """
         after = {
             one.stored_actor: None if one.state is None else one.stored_keys
             for one in changes

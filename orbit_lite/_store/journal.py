@@ -739,7 +739,7 @@ class Journal:
                 version += 1
 
     async def _upgrade(self, version: int) -> None:
-        """Have the log confirm that all members read a version of entries, or refuse the commits that need it."""
+        """Ask the log whether all members read this version of entries. If not, refuse the commits that need it."""
         try:
             await self._log.propose(ACTORS, b"", version=version, timeout=_VERSION_PATIENCE)
         except OrbitError as error:

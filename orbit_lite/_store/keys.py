@@ -164,7 +164,7 @@ def without_key(header: bytes) -> bytes:
 
 
 def _blank(value: Any) -> bytes:
-    """Return a key that is the same for all values of the same kinds."""
+    """Return the key of a placeholder with the same kinds as this value, such as `(0, "")` for `(5, "a")`."""
     if isinstance(value, tuple):
         return _TUPLE + b"".join(map(_blank, value)) + _END
     blanks = None, 0, "", b"", UUID(int=0), date.min, _YEAR_ONE, _YEAR_ONE.replace(tzinfo=UTC), timedelta()

@@ -142,7 +142,7 @@ class Tables(Protocol):
     def record(self, actor: str) -> Record | None: ...
 
     def repeated(self, actor: str) -> Sequence[Answer]:
-        """Return the answers to calls of the actor that came more than once."""
+        """Return the kept answers to those of the actor's calls that arrived more than once."""
 
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
         """Return the result of a call of the actor, or of a transaction if `actor` is empty.
@@ -215,7 +215,10 @@ class Layers:
         self.before, self.recent, self.skipped = self.recent, Recent(index), 0
 
     def version_of(self, actor: str) -> Record | None:
-        """Return the actor's record, perhaps without its state. For an actor in use, this does not read the tables."""
+        """Return the actor's record for its epoch and version; the state may be left out.
+
+        For an actor in use, this does not read the tables.
+        """
         for records in (self.recent.records, self.before.records, self._versions):
             if actor in records:
                 return records[actor]

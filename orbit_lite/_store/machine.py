@@ -504,7 +504,7 @@ class RecordsMachine:
 
 
 def _copy_of_memory(tables: SqliteTables) -> tuple[int, SizedPieces]:
-    """Return a snapshot of records that are in memory. Only a file gives their bytes with every SQLite."""
+    """Return a snapshot of in-memory tables. It goes through a temporary file, which works with every SQLite."""
     with draft_in(None) as draft:
         with closing(SqliteTables(draft)) as copy:
             tables.copy_into(copy)

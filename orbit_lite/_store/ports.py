@@ -57,7 +57,7 @@ class Store(Protocol):
         """Return the numbers of records and scheduled calls in the store, as far as this node knows."""
 
     def _backlog(self) -> Awaitable[object] | None:
-        """Return what to wait for before the next entry, if the store is far behind with writing the earlier ones."""
+        """Return an awaitable that delays the next entry if the store is far behind with its writes; else None."""
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the records. It may run several times, and must change nothing."""

@@ -67,7 +67,7 @@ def prepared_state(record: bytes | None) -> PreparedState | None:
 
 
 def committed_state(record: bytes | None) -> bytes | None:
-    """Return the state in a record, without the operations of a transaction that has prepared the actor."""
+    """Return an actor's committed state from its record. For a prepared actor, that is the state before."""
     return record if (prepared := prepared_state(record)) is None else prepared.before
 
 
@@ -116,7 +116,7 @@ def committed(actor: AddressableReference, claimed: Life, prepared: PreparedStat
 
 
 def aborted(actor: AddressableReference, claimed: Life, prepared: PreparedState) -> Change:
-    """Return the change that leaves a prepared actor as it was before."""
+    """Return the change that aborts a prepared actor's transaction, and restores its previous state."""
     change = Change(actor, claimed.epoch, claimed.version, claimed.version + 1)
     if claimed.version == 1:  # it had no record
         return change

@@ -40,7 +40,10 @@ def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
 
 
 def new_space_id(change: Change, epoch: int, name: str) -> bytes:
-    """Return the id of a space that a change creates or clears. An actor's epoch and version never repeat together."""
+    """Return a unique id for a row space that a change creates or clears.
+
+    It is unique because an actor never has the same epoch and version twice.
+    """
     seed = f"{epoch} {change.version} {len(name)} {name}{change.stored_actor}"
     return blake2b(seed.encode(), digest_size=16).digest()
 

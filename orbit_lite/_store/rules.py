@@ -126,7 +126,7 @@ class RecordsState(Layers):
     # ------------------------------------------------------------ look-ups
 
     def repeated(self, actor: str) -> list[Answer]:
-        """Return the kept answers to calls of the actor that came more than once."""
+        """Return the kept answers to those of the actor's calls that arrived more than once."""
         for layer in (self.recent, self.before):
             if actor in layer.repeated:
                 answers = layer.repeated[actor]
@@ -201,7 +201,7 @@ class RecordsState(Layers):
         return chosen, end
 
     def calls_of(self, actor: str, name: str = "") -> list[lite.RecordedCall]:
-        """Return the calls that an actor has scheduled, by number, or only the one of this name."""
+        """Return the calls that an actor has scheduled, ordered by number. With `name`, return only that call."""
         numbers: dict[str, int | None] = {name: self._number(actor, name)} if name else {**self.tables.numbers(actor)}
         for layer in () if name else (self.before, self.recent):
             numbers |= layer.numbers.get(actor, {})

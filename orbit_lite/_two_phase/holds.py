@@ -103,7 +103,7 @@ class HoldingJournal(Journal):
     async def _end(
         self, actor: AddressableReference, claimed: Life, prepared: PreparedState, name: str = "", *, is_commit: bool
     ) -> bool:
-        """Write the outcome for a prepared actor. Return False if somebody has claimed it meanwhile."""
+        """Commit or abort a prepared actor's changes. Return False if somebody has claimed the actor meanwhile."""
         try:
             if is_commit:
                 change = committed(
@@ -145,11 +145,11 @@ class ActorResource:
             raise
 
     async def commit(self, transaction: str) -> None:
-        """Give the actor the state that the operations left."""
+        """Commit the actor's prepared changes, so that the operations take effect."""
         await self._records.release(self._actor, transaction, is_commit=True)
 
     async def abort(self, transaction: str) -> None:
-        """Give the actor the state from before the operations."""
+        """Discard the actor's prepared changes, and restore its previous state."""
         if (self._actor, transaction) in self._records.refused:
             self._records.refused.remove((self._actor, transaction))
             return  # releasing the actor would end its activation

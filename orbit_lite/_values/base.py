@@ -99,12 +99,12 @@ class Run:
 
     @property
     def is_saved(self) -> bool:
-        """Whether an earlier class may have written the value."""
+        """Whether the value comes from storage, so that an earlier version of its class may have written it."""
         return (self.stamp is not None or self.use is STATE) and not self.is_read_back
 
     @property
     def is_earlier(self) -> bool:
-        """Whether the value may have been valid for an earlier class."""
+        """Whether the value was saved before, so that it may fit an earlier version of its class and not today's."""
         return self.is_saved and not self.is_new
 
     def loss(self) -> str:

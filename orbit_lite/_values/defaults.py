@@ -45,7 +45,7 @@ def is_constant(value: Any) -> bool:
 
 
 def has_constant_default(field: Field) -> bool:
-    """Return whether a field has a constant default, or none."""
+    """Return whether a field's default is the same in every run of the program. A field without a default counts."""
     return is_constant(field.default) if field.factory is None else makes_constant(field.factory)
 
 

@@ -28,7 +28,7 @@ _READ_ONLY = "__orbit_read_only__"
 TAKES_KEYWORDS = "__orbit_takes_keywords__"
 #: How many valid combinations of argument types each method caches.
 _REMEMBERED = 64
-#: A value with a note has a subclass of these.
+#: A value of exactly one of these types has no note: a value with a note is of a subclass.
 _WITHOUT_NOTE = frozenset({str, int, float, bool, type(None)})
 #: The instructions at which a coroutine may suspend.
 _WAITS = frozenset(code for name, code in dis.opmap.items() if "YIELD" in name or "AWAIT" in name)
@@ -49,14 +49,21 @@ def refusal(method: str, addressable_type: str, reason: str, code: Status) -> In
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A method that can be called.
+    """A method of an actor class that callers can invoke, with the converters of its arguments and result.
 
-    owner: the name of its actor type. function: takes the instance first. least, most: the number of arguments.
-    may_wait: False if it is a coroutine function without any `await`. label: its name in metrics.
-
-    gives_many: it is an async generator, for `ActorRef.stream`. takes: names and forms of the arguments; the last one
-    repeats where a method takes `*args`, and None stands for any JSON value. result: the form of the result, or of each
-    value; None: it is JSON as it is. `typed` sets both. fitting: argument types that need no check.
+    Attributes:
+        owner: The name of its actor type.
+        function: The unbound function, which takes the instance first.
+        parameters: Its parameters as error messages show them.
+        least: The fewest arguments that it takes.
+        most: The most arguments that it takes.
+        gives_many: Whether it is an async generator, which callers read with `ActorRef.stream`.
+        may_wait: False if it is a coroutine function without any `await`.
+        takes: The name and `Form` of each parameter; None stands for any JSON value. The last pair repeats if the
+            method takes `*args`. `typed` sets it.
+        result: The `Form` of the result, or of each yielded value; None if that is plain JSON. `typed` sets it.
+        fitting: The combinations of argument types that are known to need no check.
+        label: Its name in metrics.
     """
 
     owner: str
@@ -79,7 +86,11 @@ class Method:
 
     @classmethod
     def of(cls, owner: str, name: str, function: Callable[..., Any]) -> Method:
-        """Inspect a function. Raises ConfigurationError for a required keyword that no caller can give."""
+        """Describe a function of the actor type `owner` from its signature.
+
+        Raises:
+            ConfigurationError: The function requires a keyword argument, which no caller can give.
+        """
         signature = inspect.signature(function)
         own = list(signature.parameters.values())[1:]
         least, most = 0, 0.0
@@ -103,10 +114,13 @@ class Method:
         return cls(owner, name, function, shown, least, most, gives_many, is_read_only, _may_wait(function))
 
     def typed(self, *, is_lenient: bool = False) -> Method:
-        """Return the method with the forms that its annotations ask for.
+        """Return a copy of the method with the converters that its annotations ask for.
 
-        Raises ConfigurationError for an annotation with an undefined name, or whose values JSON cannot carry.
-        is_lenient: such an annotation warns instead, and lets all JSON values pass.
+        Args:
+            is_lenient: An unusable annotation only warns, and lets all JSON values pass.
+
+        Raises:
+            ConfigurationError: An annotation has an undefined name, or JSON cannot carry its values.
         """
         parameters = list(inspect.signature(self.function).parameters.values())[1:]
         takes = [
@@ -119,7 +133,7 @@ class Method:
         return replace(self, takes=tuple(takes), result=None if is_plain else result, fitting=set())
 
     def annotation_form(self, name: str, is_lenient: bool) -> Form | None:
-        """Return the form for the annotation of a parameter, or of "return"."""
+        """Return the `Form` that converts the parameter `name`, or the result if `name` is "return"."""
         function = inspect.unwrap(self.function)
         try:
             annotation = {name: inspect.get_annotations(self.function).get(name, Any)}
@@ -145,9 +159,13 @@ class Method:
         return refusal(self.name, self.owner, reason, Status.INVALID_ARGUMENT)
 
     def take(self, args: Sequence[Json], stamps: Iterable[str] | None = None) -> tuple[Any, ...]:
-        """Return the arguments as the method takes them. stamps: if they were saved; a note in one of them comes first.
+        """Check a call's JSON arguments, and convert them to the values that the method takes.
 
-        Raises InvocationFailed (INVALID_ARGUMENT, not executed) if the count is wrong or an argument does not fit.
+        Args:
+            stamps: The stamps of saved arguments. A stamp in an argument's own note takes precedence.
+
+        Raises:
+            InvocationFailed: The count is wrong, or an argument does not fit (INVALID_ARGUMENT, not executed).
         """
         if not stamps and tuple(map(type, args)) in self.fitting and _WITHOUT_NOTE.issuperset(map(type, args)):
             return tuple(args)
@@ -171,7 +189,7 @@ class Method:
         return tuple(taken)
 
     def stamps(self, args: Sequence[Json]) -> list[str]:
-        """Return what to save beside arguments that the method takes; empty if they are plain."""
+        """Return the stamps to save beside these arguments, or an empty list if all are plain JSON."""
         pairs = zip(args, self.forms(len(args)), strict=True)
         stamps = [
             "" if form is None or form.plain else form.stamp_input(arg, is_argument=True) for arg, (_, form) in pairs
@@ -179,20 +197,31 @@ class Method:
         return stamps if any(stamps) else []
 
     def forms(self, count: int) -> Sequence[tuple[str, Form | None]]:
-        """Return names and forms of this many arguments."""
+        """Return the parameter's name and `Form` for each of `count` positional arguments."""
         if not self.takes:
             return [("", None)] * count
         return self.takes[:count] + self.takes[-1:] * (count - len(self.takes))
 
     def write_result(self, result: object, give: Callable[[object, str], _Result]) -> _Result:
-        """Convert the method's result to JSON, and return what `give` makes of that. Raises InvocationFailed."""
+        """Convert the method's result to JSON, and return `give(json, "the result")`.
+
+        Raises:
+            InvocationFailed: The result cannot be written as JSON.
+        """
         try:
             return give(result if self.result is None else self.result.dump(result, "the result"), "the result")
         except SerializationError as error:
             raise InvocationFailed.of(self.name, self.owner, f"returned no JSON: {error.message}") from None
 
     def read_result(self, value: Json, stamp: str | None = None) -> Any:
-        """Convert JSON to the method's result. stamp: if it was saved. Raises SerializationError."""
+        """Convert JSON to the method's result.
+
+        Args:
+            stamp: The stamp of a saved result.
+
+        Raises:
+            SerializationError: The JSON does not fit the method's annotation.
+        """
         try:
             return value if self.result is None else self.result.load(value, "the result", stamp=stamp)
         except SerializationError as error:
@@ -201,7 +230,7 @@ class Method:
 
 
 def remembered(method: Method, compute: Callable[..., _Result], *arguments: object) -> _Result:
-    """Return `compute(method, *arguments)`. The method caches the first results."""
+    """Return `compute(method, *arguments)`, cached on the method. Only the first 64 results are cached."""
     cache: dict[object, _Result] = method._remembered
     key = compute, arguments
     if key in cache:
@@ -213,7 +242,7 @@ def remembered(method: Method, compute: Callable[..., _Result], *arguments: obje
 
 
 def _may_wait(function: Callable[..., Any]) -> bool:
-    """Return False if the function returns a coroutine that ends in its first step."""
+    """Return whether a call of the function may suspend. It is False only for a coroutine function without `await`."""
     if type(function) is not FunctionType or not function.__code__.co_flags & inspect.CO_COROUTINE:
         return True
     return not _WAITS.isdisjoint(function.__code__.co_code[::2])  # each instruction has two bytes

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 def of_model(cls: Any, builder: Builder) -> Converter:
-    """Return the converter of a model."""
+    """Return the converter that writes a pydantic model as JSON and reads it back."""
     builder.has_hooks = True
     if not cls.__pydantic_complete__ and not cls.model_rebuild(raise_errors=False):
         raise ConfigurationError(f"{cls.__name__} names a class that is not defined; call its model_rebuild()")
@@ -47,7 +47,7 @@ def refers_to(annotation: Any, cls: Any) -> bool:
 
 
 def _is_instance(value: object, cls: Any) -> bool:
-    """Return whether the value is of this model, perhaps with other type arguments, and of no subclass."""
+    """Return whether the value's class is the model `cls`. Type arguments may differ, but a subclass does not count."""
     one, other = (
         getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind for kind in (value.__class__, cls)
     )

@@ -53,7 +53,7 @@ def noted(value: Any, note: _Note, run: Run) -> Any:
 
 
 def note_of(value: object) -> _Note:
-    """Return the note of a JSON value; empty if it has none."""
+    """Return the note attached to a JSON value, such as its time zone, or an empty dict if it has none."""
     return getattr(value, "orbit_note", _NONE)
 
 

@@ -95,7 +95,7 @@ def put_snapshot(transaction: Transaction, held: Held) -> None:
 
 
 def drop_before(transaction: Transaction, index: int) -> None:
-    """Drop the entries before the index, which the snapshot covers."""
+    """Delete the log entries before `index`. The snapshot must cover them."""
     base = min(index - 1, transaction.state.last)
     if base > transaction.state.base:
         digest = checksum_at(transaction.connection, transaction.state, base)

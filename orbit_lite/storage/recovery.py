@@ -162,7 +162,7 @@ def _plan(
 
 
 def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
-    """Change the store's content to `begin`, which differs in memberships and in the last entries."""
+    """Rewrite the store's content from `stored` to `begin`, the new cluster's. Only memberships and the end differ."""
     state = transaction.state
     if state.incoming is not None:
         snapshots.drop(transaction.connection, state.incoming.number)

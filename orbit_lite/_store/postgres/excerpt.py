@@ -111,7 +111,7 @@ def _place_of_result(call: str, actor: str) -> tuple[Table, bytes]:
 
 
 def _stored_call(row: Row) -> StoredCall:
-    """Return the scheduled call of a row that ends with actor and body."""
+    """Decode a scheduled call from a database row whose last two columns are `actor` and `body`."""
     return row[-2].decode(), lite.RecordedCall.FromString(row[-1])
 
 
@@ -264,7 +264,10 @@ class Excerpt:
     # ------------------------------------------------------------ entries
 
     def presume(self, entry: Entry, seen: SeenRecords) -> None:
-        """Assume that the rows are as the entry's commits expect, so that most entries need no read."""
+        """Fill the excerpt with the rows that the entry's commits expect, so that most entries need no read.
+
+        The statement that writes the entry checks these guesses.
+        """
         found, records = self.found, _BY_ID[self._records]
         self._is_presuming = True
         found[_BY_ID[JOURNALS], key_of(entry.journal)] = ()
@@ -294,7 +297,7 @@ class Excerpt:
                     found[_HAS_ROW, row] = [()] if exists else ()
 
     def _presume_calls(self, change: Change, seen: SeenRecords) -> None:
-        """Assume that the calls which a change replaces are as this node wrote them, and that a new actor has none."""
+        """Guess the scheduled calls that a change replaces: as this node last wrote them, or none for a new actor."""
         for name in (*change.cancelled, *map(itemgetter(0), change.stored_calls)):
             key = _key_within(change.stored_actor, name)
             if key in seen.calls:
@@ -378,7 +381,7 @@ class Excerpt:
     def _changed_entries(
         self, recent: Recent, before: Mapping[bytes, RecordRow], index: int, span: int
     ) -> Iterator[_Changed]:
-        """Yield the index entries that have changed, and the guards of the unique keys that are taken."""
+        """Yield (table, id, row) for each changed index entry, and for the guard of each unique key that is taken."""
         taken = set[bytes]()
         for actor, packed in recent.index_keys.items():
             row = before.get(key_of(actor), _NO_RECORD)

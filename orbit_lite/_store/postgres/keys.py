@@ -56,7 +56,7 @@ def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
 
 
 def entry_rows(actor: str, entries: Iterable[tuple[str, bytes]]) -> list[tuple[bytes, bytes, bytes]]:
-    """Return the rows of the table `ENTRIES` for some of an actor's `stored_entries`."""
+    """Convert some of an actor's index entries, from `stored_entries`, to rows of the table `index_entries`."""
     rows, actor_id = [], key_of(actor)
     for index, key in entries:
         if index != signatures_of(actor):

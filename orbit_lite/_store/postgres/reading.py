@@ -41,7 +41,7 @@ class RowRead:
         self._space = unpack_spaces(self._spaces).get(question.space, NO_SPACE)
 
     def scans(self) -> tuple[Scan, ...]:
-        """Return the scans that `page` needs next."""
+        """Return the scans for the actor's record and its rows. Pass their hits to `page`."""
         question, space = self._question, self._space
         if space is NO_SPACE:
             rows = Scan("rows", ())
@@ -84,7 +84,7 @@ class ActorRead:
         self._question = question
 
     def scans(self) -> tuple[Scan, ...]:
-        """Return the scans that `page` needs."""
+        """Return the scans that find the actors. Pass their hits to `page`."""
         question = self._question
         if not isinstance(question, GetActors):
             return (scan_of_actors(question),)

@@ -258,7 +258,7 @@ class PostgresStore:
         return Excerpt(self.database.now_ms, self.database.version, self.presence)
 
     async def _complete(self, excerpt: Excerpt, work: Callable[[], _Answer]) -> _Answer:
-        """Repeat the work until the excerpt has all rows that it needs."""
+        """Run `work`, load the rows that it found missing in the excerpt, and repeat until none are missing."""
         while True:
             answer = work()
             if not excerpt.missing:

@@ -129,7 +129,7 @@ class Copies:
             copy.fail(problem)
 
     def _changed_pages(self, pages: int) -> list[int]:
-        """Return the numbers of the pages that were written since the last call, and of those that were cut off."""
+        """Return the numbers of the pages that were written or truncated away since the last call."""
         changed = set[int]()
         with self._open_wal() as wal:
             salt = _salt_of(wal)

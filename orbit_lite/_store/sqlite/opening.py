@@ -72,7 +72,7 @@ def open_tables(folder: Path, owner: str) -> SqliteTables:
 
 
 def _open(folder: Path, owner: str) -> SqliteTables:
-    """Return the tables. Raises Damaged if they cannot be trusted, sqlite3.Error."""
+    """Open the existing records file. Raises Damaged if it cannot be trusted, and sqlite3.Error."""
     if (finding := folder / FINDING).exists() and (problem := finding.read_text(encoding="utf-8")):
         raise Damaged(problem)
     with ExitStack() as opened:

@@ -101,7 +101,7 @@ class SavedHead(NamedTuple):
 
     @classmethod
     def load(cls, body: object, checksum: object) -> SavedHead:
-        """Parse the row. Raises Damaged."""
+        """Verify the checksum of the metadata row, and parse it. Raises Damaged."""
         if not isinstance(body, str) or crc32(body.encode()) != checksum:
             raise Damaged("its head is not what was written")
         document = json.loads(body)

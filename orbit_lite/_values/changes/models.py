@@ -55,12 +55,12 @@ class Migration:
 
     @property
     def is_empty(self) -> bool:
-        """Whether the class has nothing that could change a saved value."""
+        """Whether the class has no aliases and no before-validators, so that there is nothing to apply."""
         for_fields = any(self._paths.values()) or any(self._field_validators.values())
         return not (for_fields or self._model_validators or self._nesting)
 
     def around(self, load: Load) -> Load:
-        """Return a function that migrates a saved value, and then loads it."""
+        """Wrap `load`, so that the class's aliases and before-validators are first applied to a saved value."""
 
         def load_migrated(value: Any, run: Run) -> Any:
             if not run.is_earlier:

@@ -46,7 +46,7 @@ def objects_in(value: Any) -> dict[int, tuple[object, str]]:
 
 
 def upgrading(cls: type, load: Load) -> Load:
-    """Return a function that loads an object after the upgrades that it lacks."""
+    """Wrap a class's `load`, so that it first applies the upgrade functions that a saved object has not had."""
     owners, names = owners_of(cls), {field.name for field in fields_of(cls)}
 
     def load_upgraded(value: Any, run: Run) -> Any:
