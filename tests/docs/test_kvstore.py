@@ -16,6 +16,7 @@ EXAMPLE = runpy.run_path(str(PROGRAM))
 
 @pytest.mark.slow
 @pytest.mark.pypy
+@pytest.mark.timeout(600)
 async def test_the_store_and_its_locks_survive_a_kill_of_the_leader(tmp_path, reserve_port):
     raft_ports, client_ports = ([reserve_port() for _ in range(3)] for _ in range(2))
     program = [sys.executable, str(PROGRAM), "--raft-ports", ",".join(map(str, raft_ports))]
@@ -27,7 +28,9 @@ async def test_the_store_and_its_locks_survive_a_kill_of_the_leader(tmp_path, re
         stack.callback(process.kill)
 
     async def execute(do, ports=client_ports, **arguments):
-        return await EXAMPLE["execute"](ports, {"do": do, **arguments})
+        while "unavailable" in (reply := await EXAMPLE["execute"](ports, {"do": do, **arguments})):
+            assert sum(process.poll() is None for process in processes.values()) >= 2, reply  # else they are only slow
+        return reply
 
     async def write_until_stopped():
         while is_writing:

@@ -10,10 +10,12 @@ from grpclib.server import Server as GrpclibServer
 
 from orbit_lite import ConnectionPool, GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, start_raft_server
 from orbit_lite.model import Identity, Role, VoteRequest
-from orbit_lite.raft import ClusterMismatch, NotLeader, WipedNode
+from orbit_lite.raft import ChangeRefused, ClusterMismatch, NotLeader, WipedNode
+from orbit_lite.rpc import Channel
 from orbit_lite.security import ClusterCredentials, CredentialFiles
-from orbit_lite.services import raft_services
+from orbit_lite.services import RaftAdminClient, RaftAdminService, raft_services
 from orbit_lite.storage import MemoryLogStore
+from orbit_proto.orbit import lite
 from tests.raft.test_consensus import CONFIG, Ledger
 from tests.raft.test_transfer import Book, File
 
@@ -119,6 +121,29 @@ async def test_a_node_that_was_removed_while_it_was_away_says_so(members):
     back = await members.start(away.node_id)
     with pytest.raises(NotLeader, match="was removed from the cluster"):
         await back.propose("data", b"y", timeout=None)
+
+
+@pytest.mark.parametrize("members", ["orbit-lite"], indirect=True)
+@pytest.mark.parametrize("command", ["today's", "forced", "of 0.6.0, which has made the check itself"])
+async def test_an_operators_removal_keeps_the_majority_unless_it_is_forced(members, command):
+    node = await members.start(A)
+    other = await members.start(B)
+    await node.read()
+    if not node.is_leader():
+        await other.transfer_leadership(A)
+    server = await start_raft_server(node, "127.0.0.1:0", services=[RaftAdminService(node)])
+    async with server, Channel.from_url(server.address) as channel:
+        if command == "today's":
+            with pytest.raises(ChangeRefused, match="lose its majority"):
+                await RaftAdminClient(channel).remove(B)
+        else:
+            if command == "forced":
+                removal = RaftAdminClient(channel).remove(B, force=True, timeout=0.3)
+            else:
+                removal = lite.RaftAdminStub(channel).remove_node(lite.RemoveNodeRequest(node_id=str(B)), timeout=0.3)
+            with pytest.raises(OrbitError):  # it is appended, but cannot be committed without C
+                await removal
+    assert (B in node.get_cluster_nodes()) == (command == "today's")
 
 
 async def test_a_stranger_is_refused(members):
