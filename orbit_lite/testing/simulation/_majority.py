@@ -240,7 +240,7 @@ class MajoritySimulation(Driver):
         def look() -> None:
             lacking = [member.name for member in members if len(member.applied) < count]
             if self._term() != term and not may_elect:
-                world.fail("progress", "there was an election, although all members can exchange every message")
+                world.fail("progress", "the leader was lost, although all members can exchange every message")
             elif not lacking:
                 self._end = world.now
             elif world.now > deadline:
@@ -251,7 +251,8 @@ class MajoritySimulation(Driver):
         look()
 
     def _term(self) -> int:
-        return max(member.node.get_current_term() for member in self._members)
+        """Return the term of the latest leader; 0 while nobody leads."""
+        return max((one.node.get_current_term() for one in self._members if one.node.is_leader()), default=0)
 
     def _recover(self) -> None:
         self._network.heal()
