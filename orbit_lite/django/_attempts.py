@@ -61,7 +61,7 @@ class TaskAttempt:
         async with _own_thread():
             await signals.task_started.asend_robust(self.sender, task_result=started)
             try:
-                result = self._succeed(await _call(started))
+                result = self._succeed(await _await(started))
             except (Exception, SystemExit, asyncio.CancelledError) as error:
                 await self._tell_failure(error)
                 raise
@@ -124,7 +124,22 @@ class TaskAttempt:
 
 def _call(result: TaskResult) -> Any:
     context = [TaskContext(task_result=result)] if result.task.takes_context else []
-    return result.task.func(*context, *result.args, **result.kwargs)
+    try:
+        return result.task.func(*context, *result.args, **result.kwargs)
+    except (KeyboardInterrupt, GeneratorExit) as error:
+        raise _as_failure(error) from error
+
+
+async def _await(result: TaskResult) -> Any:
+    try:
+        return await _call(result)
+    except KeyboardInterrupt as error:
+        raise _as_failure(error) from error
+
+
+def _as_failure(error: BaseException) -> RuntimeError:
+    """Return the failure for an exception that a step lets pass. Ctrl-C is not its cause: a node handles signals."""
+    return RuntimeError(f"the task has raised {type(error).__name__}")
 
 
 def _timeout() -> TimeoutError:

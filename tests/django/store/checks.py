@@ -271,6 +271,18 @@ def test_a_task_in_a_worker_has_the_result_of_the_immediate_backend(node, caplog
         assert 'raise SoldOut("no tea")' in finished(tasks.sell.enqueue()).errors[0].traceback
 
 
+@pytest.mark.parametrize("subprocess", [False, True])
+def test_a_keyboard_interrupt_fails_only_its_task(node, heard, subprocess):
+    with with_options(tasks.interrupt, tasks.interrupt_async, subprocess=subprocess):
+        for work, *args in [(tasks.interrupt,), (tasks.interrupt_async, False), (tasks.interrupt_async, True)]:
+            result = finished(work.enqueue(*args))
+            assert [error.exception_class for error in result.errors] == [RuntimeError]
+            assert "raise KeyboardInterrupt" in result.errors[0].traceback
+            if not subprocess:
+                assert heard[result.id]["task_finished"] == [facts(result)]
+        assert finished(tasks.add.enqueue(1)).return_value == [2]
+
+
 def test_a_worker_is_retried_after_a_crash_but_not_after_its_task_has_returned(node, heard):
     with with_options(tasks.crash, tasks.no_json, subprocess=True, retries=1, backoff=0):
         assert [error.exception_class for error in finished(tasks.no_json.enqueue()).errors] == [TypeError]

@@ -48,6 +48,16 @@ def leave():
 
 
 @task
+def interrupt():
+    raise KeyboardInterrupt
+
+
+@task
+async def interrupt_async(on_thread):
+    await sync_to_async(interrupt.func)() if on_thread else interrupt.func()
+
+
+@task
 def no_json():
     return object()
 
