@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, TypeAlias
 from orbit_lite._actors.ports import ActorCaller
 from orbit_lite._actors.registry import ActorRegistry
 from orbit_lite._part import Part
+from orbit_lite.model import NodeId
 
 FEEDER: Final = "__orbit_feeder__"
 
@@ -21,17 +22,22 @@ class FedNode(NamedTuple):
     Attributes:
         takes_work: returns False while the node is cut off, or must start no run by itself.
         has_host: returns whether a running member hosts an actor type. Else a start may wait long for a restart.
+        members: returns the nodes of the cluster, running or not.
+        threads: the node's `blocking_threads`.
     """
 
     caller: ActorCaller
     takes_work: Callable[[], bool]
     has_host: Callable[[str], bool]
+    node_id: NodeId
+    members: Callable[[], list[NodeId]]
+    threads: int
 
 
 #: Stops a feeder, and waits for its end for at most so many seconds.
 Stop: TypeAlias = Callable[[float], Awaitable[None]]
-#: Begins to feed, in the node's event loop.
-Feeder: TypeAlias = Callable[[FedNode], Stop]
+#: Begins to feed, in the node's event loop. It returns None if there is nothing to stop.
+Feeder: TypeAlias = Callable[[FedNode], Stop | None]
 
 #: Seconds for a feeder to end. Work that it has not handed over stays where it is.
 _PATIENCE: Final = 1.0
@@ -43,7 +49,7 @@ class Feeders:
     def __init__(self, registry: ActorRegistry, node: FedNode) -> None:
         self._catalog = registry._catalog
         self._node = node
-        self._running: dict[Feeder, Stop] = {}
+        self._running: dict[Feeder, Stop | None] = {}
 
     @property
     def part(self) -> Part:
@@ -61,4 +67,5 @@ class Feeders:
         self._catalog.watchers.pop(self._start, None)
         while self._running:
             _, stop = self._running.popitem()
-            await stop(min(limit, _PATIENCE))
+            if stop is not None:
+                await stop(min(limit, _PATIENCE))

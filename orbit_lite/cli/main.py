@@ -111,8 +111,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return _run(arguments)
 
 
-def _run(arguments: Sequence[str] | None, reloader: object = None) -> int:
-    """See `main`. reloader: for `serve --reload`, if the program that embeds it has made one."""
+def _run(arguments: Sequence[str] | None, project: object = None) -> int:
+    """See `main`. project: the `Project` of a command that embeds `serve`."""
     logging.getLogger("orbit_lite").addHandler(_SILENCE)
     args = list(sys.argv[1:] if arguments is None else arguments)
     for stream in (sys.stdout, sys.stderr):
@@ -120,7 +120,7 @@ def _run(arguments: Sequence[str] | None, reloader: object = None) -> int:
             # Escape characters that the terminal cannot show, and let programs that read a pipe see each line at once.
             stream.reconfigure(errors="backslashreplace", line_buffering=True)
     try:
-        status = cli.main(args, prog_name="orbit-lite", standalone_mode=False, obj=reloader)
+        status = cli.main(args, prog_name="orbit-lite", standalone_mode=False, obj=project)
     except click.ClickException as error:
         return Problem.of_usage(error).show(as_json=_wants_json(args))
     except OrbitError as error:

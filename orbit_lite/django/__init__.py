@@ -7,8 +7,9 @@ As a job is, each task is an actor type, and each run has one step and an actor 
 for each queue, since Django chooses the queue with each call. A `TaskResult` is read from the rows of its run.
 
     _backend    `Backend` starts a run at once; `OutboxBackend` inserts a row into `_table`
-    _feeder     starts the runs of those rows, on each node
+    _feeder     starts the runs of those rows, on each node; `_claims` notices nodes of another cluster
     _actor      the actor of a run; `_attempts` calls the task
+    _checks     finds the settings that cannot work; `_settings` reads the project's
     _discovery  finds the project's tasks, and `_groups` its jobs
 """
 

@@ -35,13 +35,13 @@ def start_of(alias: str, path: str, result_id: str, call: Call) -> runs.Start:
     return runs.Start(actor_type, workflow, result_id, [cast(Json, call)], priority=call["priority"], after=run_after)
 
 
-def actor_class(task: Task, backend: Any, options: Options, feeder: Feeder | None) -> type:
+def actor_class(task: Task, backend: Any, options: Options, feeder: Feeder) -> type:
     """Return the actor class by which a backend runs a task."""
     members = {
         "__module__": task.func.__module__,
         "task": task,
         "backend": backend,
-        "options": options.of_tasks.get(task.module_path, options.of_other_tasks),
+        "options": options.of_task(task.module_path),
         LOADED_WITH: backend,
         FEEDER: feeder,
     }

@@ -16,11 +16,13 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core import checks
 
+from orbit_lite._jobs.feeders import FedNode, Stop
 from orbit_lite._jobs.local_nodes import local_nodes
 from orbit_lite._jobs.routes import Route, Router
 from orbit_lite._jobs.runs import Start
 from orbit_lite.actors import ActorCaller, ActorRegistry
 from orbit_lite.django._actor import actor_class, start_of
+from orbit_lite.django._checks import enlarge_pools, log_problems
 from orbit_lite.django._discovery import declared_tasks, mark_of
 from orbit_lite.django._feeder import feed
 from orbit_lite.django._interface import (
@@ -33,6 +35,7 @@ from orbit_lite.django._interface import (
 )
 from orbit_lite.django._options import Options, name_in_cluster
 from orbit_lite.django._results import Call, Report, as_json, error_of, result_of
+from orbit_lite.django._settings import uses_outbox
 from orbit_lite.django._table import Row, Table
 from orbit_lite.errors import AddressableNotFound, ConfigurationError, ConnectError, OrbitError
 from orbit_lite.model import AddressableReference
@@ -220,6 +223,12 @@ def setup(registry: ActorRegistry) -> None:
         if unknown:
             paths = ", ".join(sorted(map(str, unknown)))
             raise ConfigurationError(f"TASKS[{backend.alias!r}] has options for no task: {paths}. {_WHERE_TASKS_ARE}")
-        feeder = feed if isinstance(backend, OutboxBackend) else None
         for task in tasks:  # all of them, since `Task.using` may choose any backend
-            registry.register(actor_class(task, backend, backend._options, feeder))
+            registry.register(actor_class(task, backend, backend._options, _begin))
+    enlarge_pools()
+
+
+def _begin(node: FedNode) -> Stop | None:
+    """Log what is wrong with the settings, and feed the node from the outbox, if the project has one."""
+    log_problems(node.threads)
+    return feed(node) if uses_outbox() else None

@@ -19,6 +19,7 @@ import threading
 import time
 from collections import defaultdict
 from concurrent.futures import FIRST_COMPLETED, Future, wait
+from pathlib import Path
 from typing import Final
 
 from orbit_lite._jobs.feeders import FedNode, Stop
@@ -27,18 +28,27 @@ from orbit_lite._runtime.django import close_connections
 from orbit_lite.background import start_thread
 from orbit_lite.backoff import Backoff
 from orbit_lite.django._actor import start_of
+from orbit_lite.django._claims import Strangers, new_claim
 from orbit_lite.django._options import name_in_cluster
+from orbit_lite.django._settings import sqlite_file
 from orbit_lite.django._table import Row, Table
 from orbit_lite.errors import AddressableNotFound, OrbitError
+from orbit_lite.model import NodeId
 
 _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds between two looks at an empty table.
 _POLL: Final = 0.05
+#: After a slow look, the feeder rests this many times as long, up to `_LONGEST_REST` seconds. While PostgreSQL keeps a
+#: snapshot, as for `pg_dump`, a look reads every row that was deleted since.
+_REST_FACTOR: Final = 10
+_LONGEST_REST: Final = 2.0
 #: The starts that one node has under way at most.
 _MAX_STARTS: Final = 32
 #: Seconds after which another node takes over a claimed row.
 _CLAIM: Final = 5.0
+#: A claim is new if it was made within so many seconds of now. An older claim may be that of a former member.
+_NEW_CLAIM: Final = 1.0
 #: Seconds of rest while the database or the cluster serves nothing.
 _OUTAGE_PAUSE: Final = 1.0
 #: Seconds without a round after which a feeder is replaced.
@@ -95,6 +105,7 @@ class _OutboxFeeder:
         #: The starts whose outcomes are not in the table yet.
         self._starts: dict[Row, Future[Exception | None]] = {}
         self._logged_at: dict[str, float] = {}
+        self._strangers = Strangers(node.node_id)
         self.thread = start_thread(self._run, "Django's outbox")
 
     def stop(self) -> None:
@@ -103,7 +114,7 @@ class _OutboxFeeder:
     def _run(self) -> None:
         while self._is_running:
             try:
-                self._feed(_own_table())
+                self._feed(Table())
             except Exception as error:  # noqa: BLE001  # each driver has errors of its own
                 self.has_advanced = True
                 if not self._stopped.done() and self._may_log(""):
@@ -121,24 +132,52 @@ class _OutboxFeeder:
         wait([self._stopped], seconds)
 
     def _feed(self, table: Table) -> None:
+        """Poll until the feeder stops, or SQLite's file is replaced. A connection would stay with the old file."""
+        file = sqlite_file(table.connection)
+        opened = _identity_of(file)  # before the connection, which would create a missing file
+        table.connection.make_debug_cursor = table.connection.make_cursor  # `DEBUG` would log each poll
+        table.connection.set_autocommit(True)
         while self._is_running:
-            room = _MAX_STARTS - len(self._starts)
-            if room and table.has_due_rows() and self._ask_node():
-                for row in table.claim(room, _CLAIM, without=[row.id for row in self._starts]):
-                    self._starts[row] = asyncio.run_coroutine_threadsafe(self._start(row), self._loop)
-            if self._starts:
-                wait(self._starts.values(), _POLL)
-                self._write_outcomes(table)
-            else:
-                self._rest(_POLL)
-            self.has_advanced = True
+            if _identity_of(file) != opened:
+                _log.info("%s has been replaced: the outbox opens the new file", file)
+                return
+            self._poll(table)
 
-    def _ask_node(self) -> bool:
-        """Return whether the node takes work. So a node whose loop is stuck claims no row, either."""
-        answer: Future[bool] = Future()
-        self._loop.call_soon_threadsafe(lambda: answer.set_result(self._node.takes_work()))
+    def _poll(self, table: Table) -> None:
+        began = time.monotonic()
+        until_due = table.seconds_until_due()
+        if until_due is not None:
+            self._strangers.see(table.claims_ending(_CLAIM - _NEW_CLAIM, _CLAIM + _NEW_CLAIM), began)
+        duration = time.monotonic() - began
+        self._warn_of_strangers()
+        room = _MAX_STARTS - len(self._starts)
+        if room and until_due == 0 and self._ask_node() is not None:
+            for row in table.claim(room, _CLAIM, [row.id for row in self._starts], new_claim(self._node.node_id)):
+                self._starts[row] = asyncio.run_coroutine_threadsafe(self._start(row), self._loop)
+        if self._starts:
+            wait(self._starts.values(), _POLL)
+            self._write_outcomes(table)
+            self.has_advanced = True
+        else:
+            self.has_advanced = True
+            self._rest(min(max(_POLL, duration * _REST_FACTOR), _LONGEST_REST))
+
+    def _warn_of_strangers(self) -> None:
+        members = self._ask_node() if self._strangers.has_suspects else None
+        if members is not None and self._strangers.are_found(members, time.monotonic()) and self._may_log("strangers"):
+            _log.warning(
+                "a node outside this node's cluster also takes tasks from the outbox. Each cluster has only the "
+                "results of its own tasks, and applies `concurrency` by itself. Stop that node, or start all nodes "
+                "with the same --state and --directory"
+            )
+
+    def _ask_node(self) -> list[NodeId] | None:
+        """Return the cluster's members; None if the node takes no work. So a node whose loop is stuck claims no row."""
+        node = self._node
+        answer: Future[list[NodeId] | None] = Future()
+        self._loop.call_soon_threadsafe(lambda: answer.set_result(node.members() if node.takes_work() else None))
         wait([answer, self._stopped], _CLAIM, FIRST_COMPLETED)
-        return self._is_running and answer.done() and answer.result()
+        return answer.result() if self._is_running and answer.done() else None
 
     async def _start(self, row: Row) -> Exception | None:
         """Save a row's run, or return why that has failed."""
@@ -183,13 +222,12 @@ class _OutboxFeeder:
         return True
 
 
-def _own_table() -> Table:
-    """Return the table on a connection that only the feeder uses."""
-    table = Table()
-    connection = table.connection
-    connection.make_debug_cursor = connection.make_cursor  # `DEBUG` would log each poll
-    connection.set_autocommit(True)
-    return table
+def _identity_of(file: Path | None) -> tuple[int, int] | None:
+    """Return what tells a file from a later file with its name. Raises OSError."""
+    if file is None:
+        return None
+    status = file.stat()
+    return status.st_dev, status.st_ino
 
 
 def _is_passing(error: Exception) -> bool:

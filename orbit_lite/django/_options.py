@@ -36,6 +36,7 @@ class Options:
 
     Attributes:
         of_tasks: by path, the options of the tasks that have their own.
+        limits: by Django's name of each queue, its concurrency.
         workflows: by Django's name of each queue, the decorator for the workflow that runs in the queue.
     """
 
@@ -46,12 +47,17 @@ class Options:
             _check_names(options, _DEFAULTS)
             self.of_other_tasks = _task_options(options)
             self.of_tasks = _options_by_path(options)
+            self.limits = _limits(queues, options["concurrency"])
             self.workflows = {
                 name: workflow(queue=Queue(name_in_cluster(alias, name), concurrency=limit), keep=options["keep"])
-                for name, limit in _limits(queues, options["concurrency"]).items()
+                for name, limit in self.limits.items()
             }
         except ConfigurationError as error:
             raise ImproperlyConfigured(f"TASKS[{alias!r}]: {error.message}") from error
+
+    def of_task(self, path: str) -> TaskOptions:
+        """Return the options of a task."""
+        return self.of_tasks.get(path, self.of_other_tasks)
 
 
 def _check_queues(queues: Collection[object]) -> None:

@@ -9,18 +9,16 @@ transaction, so it holds no lock while it is paused.
 from __future__ import annotations
 
 import json
-import secrets
 import threading
 import time
 from collections.abc import Collection, Sequence
 from contextlib import nullcontext
 from typing import Any, Final, NamedTuple
 
-from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections, router
 
 from orbit_lite.django._results import Call
+from orbit_lite.django._settings import outbox_connection
 
 _NAME: Final = "orbit_lite_pendingtask"
 
@@ -47,14 +45,12 @@ class Table:
     """The table, through this thread's connection. Raises ImproperlyConfigured; its methods raise Django's errors."""
 
     def __init__(self) -> None:
-        try:
-            model = apps.get_model("orbit_lite", "PendingTask")
-        except LookupError:
+        self.connection = outbox_connection()
+        if self.connection is None:
             raise ImproperlyConfigured(
                 'OutboxBackend has no table: when Django starts, "orbit_lite.django" must be in INSTALLED_APPS, '
                 "and the backend in TASKS"
-            ) from None
-        self.connection = connections[router.db_for_write(model)]  # also for reads, since a replica lags
+            )
         vendor = self.connection.vendor
         self._lock = _in_memory_lock if vendor == "sqlite" and self.connection.is_in_memory_db() else nullcontext()
         # MariaDB would scan a small table, and wait there for the rows of open transactions.
@@ -74,13 +70,24 @@ class Table:
         found = self._execute(f"{_SELECT} WHERE result_id = %s AND backend = %s", [result_id, alias])
         return Row(*found[0]) if found else None
 
-    def has_due_rows(self) -> bool:
-        """Return whether there is a row to claim."""
+    def seconds_until_due(self) -> float | None:
+        """Return the time until there is a row to claim, which is 0 if there is one; None if the table is empty."""
         [(due,)] = self._execute(f"SELECT MIN(due) FROM {_NAME}")
-        return due is not None and due <= _time_in(0)
+        return None if due is None else max(0, int(due) - _time_in(0)) / 1000
 
-    def claim(self, count: int, seconds: float, without: Collection[int]) -> list[Row]:
-        """Return at most `count` rows, which no other node gets for some seconds. without: ids to leave alone."""
+    def claims_ending(self, earliest: float, latest: float) -> list[int]:
+        """Return some of the claims that expire between two times, which are seconds from now."""
+        window = f"due BETWEEN {_time_in(earliest)} AND {_time_in(latest)}"
+        found = self._execute(f"SELECT claim FROM {_NAME} WHERE {window} AND failures = 0 LIMIT 200")
+        return [claim for (claim,) in found]
+
+    def claim(self, count: int, seconds: float, without: Collection[int], claim: int) -> list[Row]:
+        """Return at most `count` rows, which no other node gets for some seconds.
+
+        Args:
+            without: ids to leave alone.
+            claim: a new number; see `_claims`.
+        """
         now = _time_in(0)
         new = self._first_ids("due <= 0", count)
         others = f" AND NOT {_among(without)}" if without else ""
@@ -89,7 +96,6 @@ class Table:
         ids += new[: count - len(ids)]
         if not ids:
             return []
-        claim = secrets.randbits(63)
         self._execute(
             f"UPDATE {self._by_id} SET due = %s, claim = %s WHERE {_among(ids)} AND due <= %s",
             [_time_in(seconds), claim, now],

@@ -143,7 +143,13 @@ class Wiring(Generic[_Hosting]):
                 for view in self.homes.members()
             )
 
-        return Feeders(node.registry, FedNode(node.actors, takes_work, has_host)).part
+        def members() -> list[NodeId]:
+            return [view.node.id for view in self.homes.members()]
+
+        fed = FedNode(
+            node.actors, takes_work, has_host, node.node_id, members, node.config.actor_system.blocking_threads
+        )
+        return Feeders(node.registry, fed).part
 
     def _is_held(self) -> bool:
         """Return whether the node must start no run by itself, as in a restored copy."""

@@ -58,8 +58,9 @@ from orbit_lite.node.cluster.consensus import NodeConsensus
 from orbit_lite.node.hosting import GrpcHosting, make_pool, make_protection
 from orbit_lite.node.parts import DrainReport, Part, Parts
 from orbit_lite.node.process import OneStart, process_samples, shard_count
+from orbit_lite.node.settings._known_folders import check_folder, remember_folder
 from orbit_lite.node.settings.loading import Reload, reloadable
-from orbit_lite.node.settings.naming import check_folder, identified, remember_folder, with_raft
+from orbit_lite.node.settings.naming import identified, with_raft
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.raft import RaftConsensus, StateMachines, StoreFailed
 from orbit_lite.raft._members.first_release import is_shared_with_first_release

@@ -40,3 +40,4 @@ with transaction.atomic("outbox"):
     wait_until(lambda: len(set(text_of("notes").split())) == 300)
     assert outcomes(*ids) == [f"note [{number}] None" for number in range(300)]
     assert len(text_of("notes").split()) <= 300 + 2 * 8  # a kill repeats the tasks that hold the queue's slots
+    assert "outside this node's cluster" not in text_of("node.log")

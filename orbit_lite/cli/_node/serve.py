@@ -6,7 +6,7 @@ import asyncio
 import os
 import sys
 import threading
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -20,6 +20,7 @@ from orbit_lite._system.processes import allow_more_files, allow_restarts
 from orbit_lite._system.shell import shell_word
 from orbit_lite.background import Tasks
 from orbit_lite.cli._cluster.certificates import join_command
+from orbit_lite.cli._node.project import Project
 from orbit_lite.cli._node.settings import load, node_options
 from orbit_lite.cli.options import json_option, run
 from orbit_lite.cli.output import print_json
@@ -27,7 +28,7 @@ from orbit_lite.cli.problems import Problem
 from orbit_lite.errors import OrbitError
 
 if TYPE_CHECKING:
-    from orbit_lite.node import NodeConfig
+    from orbit_lite.node import LoadedConfig, NodeConfig
     from orbit_lite.node._reload import Reloader
     from orbit_lite.node.node import OrbitNode
 
@@ -56,13 +57,16 @@ def serve(*, die_with_parent: bool, reload: bool, as_json: bool, **options: Any)
         allow_restarts()
     from orbit_lite.node.node import OrbitNode
 
-    run_node = partial(serve_node, OrbitNode, options, die_with_parent=die_with_parent, as_json=as_json)
+    project = click.get_current_context().find_object(Project)
+    run_node = partial(
+        serve_node, OrbitNode, options, die_with_parent=die_with_parent, as_json=as_json, project=project
+    )
     if not reload:
         run_node()
         return
     from orbit_lite.node._reload import Reloader
 
-    reloader = click.get_current_context().find_object(Reloader) or Reloader(partial(print, file=sys.stderr))
+    reloader = Reloader(partial(print, file=sys.stderr)) if project is None else project.reloader
     reloader.run(partial(run_node, reloader=reloader), lambda error: Problem.of(error).show(as_json=as_json))
 
 
@@ -73,17 +77,23 @@ def serve_node(
     die_with_parent: bool,
     as_json: bool,
     reloader: Reloader | None = None,
+    project: Project | None = None,
 ) -> None:
     """Run the node that `make` creates from the configuration. options: the values of `node_options`."""
     from orbit_lite.node._process import end_with_stdin, exit_blocked, exit_by, invited
-    from orbit_lite.node.certificates import Standing
+    from orbit_lite.node.certificates import Standing, with_cluster_file
+    from orbit_lite.node.settings._known_folders import check_project, remember_project
+    from orbit_lite.node.settings.naming import with_raft
     from orbit_lite.security.clusters import remember
     from orbit_lite.telemetry._serving import NodeLogging
 
     def reload() -> NodeConfig:
-        return load(options).config
+        return _config_of(load(options), project)
 
-    given = invited(reload())
+    loaded = load(options)
+    given = invited(_config_of(loaded, project))
+    if project is not None:
+        check_project(with_raft(with_cluster_file(given)), project.identity, loaded.config.data_dir)
     config = given if reloader is None else _with_disk(given)
     new_folder = None if config.data_dir is None or os.path.lexists(config.data_dir) else config.data_dir
     node_logging = NodeLogging(config.log_level, config.log_format)
@@ -94,7 +104,8 @@ def serve_node(
     if new_folder is not None:  # another folder may also have files that belong in git
         with suppress(OSError):
             (new_folder / ".gitignore").write_text("*\n", encoding="utf-8")
-    node._is_remembered = config is given  # without --reload, that command keeps the state in memory
+    # Without --reload, the same command may keep the state in memory. A project's node has a note of its own.
+    node._is_remembered = config is given and project is None
     node._containment.exit = exit_blocked
     node._on_loaded = node_logging.settle
     tasks = Tasks()
@@ -104,6 +115,8 @@ def serve_node(
         node.request_stop()
 
     def ready() -> None:
+        if project is not None:
+            remember_project(node.config, project.identity)
         _tell_ready(node, as_json=as_json)
         compile_early()
         if reloader is not None:
@@ -124,27 +137,12 @@ def serve_node(
     run(serve_and_exit())
 
 
-def options_for_project(
-    arguments: Sequence[str], actors: Callable[[Sequence[str]], list[str]], folder: Path
-) -> list[str]:
-    """Return what to add to the arguments of `serve`, so that it also hosts a project's actors, and keeps their state.
-
-    Args:
-        actors: gets the entries of `--actors` that the user has chosen, and returns those to add.
-        folder: for a node whose options, file and variables give it no other place for the state.
-    """
-    try:
-        options = serve.make_context("serve", list(arguments)).params
-        config = load(
-            {name: options[name] for name in options.keys() - {"die_with_parent", "reload", "as_json"}}
-        ).config
-    except (click.ClickException, OrbitError):  # `serve` reports that
-        return []
-    modules = actors(config.actor_modules)
-    if not options["actor_modules"]:  # a flag replaces the file's
-        modules = [*config.actor_modules, *modules]
-    added = [f"--actors={module}" for module in modules]
-    return [*added, f"--data-dir={folder}"] if _is_in_memory(config) else added
+def _config_of(loaded: LoadedConfig, project: Project | None) -> NodeConfig:
+    """Return the user's settings. A project's node also hosts the project's actors, and keeps their state."""
+    if project is None:
+        return loaded.config
+    config = project.complete(loaded)
+    return replace(config, data_dir=project.folder) if _is_in_memory(config) else config
 
 
 def _is_in_memory(config: NodeConfig) -> bool:

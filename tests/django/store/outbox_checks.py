@@ -1,11 +1,14 @@
 """The tests of `OutboxBackend` that run inside the project; see `test_outbox.py`."""
 
 import asyncio
+import shutil
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from datetime import timedelta
+from pathlib import Path
 
 import django
 import pytest
@@ -18,8 +21,10 @@ from django.utils import timezone
 
 from orbit_lite import AddressableNotFound, OrbitNode, OverloadedError, SerializationError
 from orbit_lite._jobs.runs import Start
-from orbit_lite.django import _feeder, setup
+from orbit_lite.django import _claims, _feeder, setup
+from orbit_lite.django._claims import new_claim
 from orbit_lite.django._table import Table
+from orbit_lite.model import NodeId
 from orbit_lite.testing import MemoryNode
 from store import tasks
 from store.checks import finished
@@ -29,6 +34,7 @@ django.setup()
 call_command("migrate", database="outbox", verbosity=0)
 rows = apps.get_model("orbit_lite", "PendingTask").objects.db_manager("outbox")
 connection = connections["outbox"]
+NODE = NodeId("gone")
 
 
 @pytest.fixture(autouse=True)
@@ -197,7 +203,7 @@ def test_a_row_that_outlives_the_start_of_its_run_starts_no_second_run(started):
 
 def test_the_claim_of_a_killed_node_expires():
     result = tasks.add.enqueue(1)
-    assert len(Table().claim(10, 0.5, ())) == 1
+    assert len(Table().claim(10, 0.5, (), new_claim(NODE))) == 1
     with running():
         assert finished(result).return_value == [2]
 
@@ -209,6 +215,102 @@ def test_nodes_share_the_rows(started, monkeypatch):
             ids = [tasks.add.enqueue(number).id for number in range(100)]
         wait_until(lambda: set(started) == set(ids))
     assert len(started) == 100
+
+
+@pytest.fixture
+def slow_starts(monkeypatch):
+    """Each claim stays in the table until all nodes have looked at it."""
+    save = Start.save
+
+    async def save_slowly(start, caller):
+        await asyncio.sleep(0.3)
+        await save(start, caller)
+
+    monkeypatch.setattr(Start, "save", save_slowly)
+    monkeypatch.setattr(_claims, "_JOINING", 0)
+
+
+def test_nodes_that_form_no_cluster_warn(slow_starts, caplog):
+    def warners():
+        return {record.thread for record in caplog.records if "outside this node's cluster" in record.getMessage()}
+
+    def make_node():
+        return OrbitNode(actors=[setup], port=0)
+
+    with running(make_node), running(make_node):
+        while len(warners()) < 2:
+            tasks.add.enqueue(1)
+            time.sleep(0.05)
+
+
+def test_members_and_the_claims_of_a_former_node_or_an_earlier_release_cause_no_warning(slow_starts, caplog, tmp_path):
+    @asynccontextmanager
+    async def cluster():
+        async with (
+            OrbitNode(actors=[setup], port=0, data_dir=tmp_path / "first", new_cluster=True) as first,
+            OrbitNode(actors=[setup], port=0, data_dir=tmp_path / "second", join=[first.url]) as second,
+        ):
+            await first.wait_for_members(2)
+            await second.wait_for_members(2)
+            yield
+
+    with running(cluster):
+        with transaction.atomic("outbox"):
+            for number in range(40):  # more than one node claims at a time
+                tasks.add.enqueue(number)
+            assert Table().claim(1, 1, (), new_claim(NODE))  # as if it were four seconds old
+            assert Table().claim(1, _feeder._CLAIM, (), 2**63 - 1)
+        wait_until(lambda: not rows.exclude(claim=2**63 - 1).exists())
+    assert "outside this node's cluster" not in caplog.text
+
+
+def test_a_node_that_joins_soon_after_its_claim_is_no_stranger():
+    new, foreign = NodeId("new"), NodeId("foreign")
+    strangers = _claims.Strangers(NODE)
+    strangers.see([new_claim(new)], 0)
+    assert not strangers.are_found([], 1)
+    assert not strangers.are_found([new], 2)
+    assert not strangers.are_found([], 60)
+    strangers.see([new_claim(foreign)], 60)
+    assert strangers.are_found([new], 65)
+
+
+@pytest.mark.parametrize(("seconds", "least", "most"), [(0.03, 0.3, 2), (0.3, 2, 2)])
+def test_an_idle_feeder_rests_longer_after_a_slow_look(monkeypatch, seconds, least, most):
+    rests = []
+    monkeypatch.setattr(Table, "seconds_until_due", lambda _: time.sleep(seconds))
+    monkeypatch.setattr(_feeder._OutboxFeeder, "_rest", lambda _, rest: rests.append(rest))
+    with running():
+        wait_until(lambda: rests)
+    assert least <= rests[0] <= most
+
+
+@pytest.mark.skipif(connection.vendor != "sqlite" or sys.platform == "win32", reason="it deletes an open file")
+@pytest.mark.parametrize("journal", ["WAL", "DELETE"])
+def test_a_node_follows_a_file_that_is_deleted_or_replaced(journal, monkeypatch, caplog):
+    file = Path(f"{journal}.sqlite3")
+    connection.close()
+    monkeypatch.setitem(connection.settings_dict, "NAME", f"file:{file}?cache=private" if journal == "WAL" else file)
+    monkeypatch.setitem(connection.settings_dict, "OPTIONS", {"init_command": f"PRAGMA journal_mode={journal}"})
+    call_command("migrate", database="outbox", verbosity=0)
+    connection.close()
+    shutil.copy(file, "backup")
+    with running():
+        finished(tasks.add.enqueue(1))
+        wait_until(lambda: not rows.exists())
+        connection.close()
+        for part in Path().glob(f"{file}*"):
+            part.unlink()
+        wait_until(lambda: "FileNotFoundError" in caplog.text)
+        assert not file.exists()
+        call_command("migrate", database="outbox", verbosity=0)
+        assert finished(tasks.add.enqueue(2)).return_value == [3]
+        wait_until(lambda: not rows.exists())
+        connection.close()
+        for part in Path().glob(f"{file}-*"):
+            part.unlink()
+        Path("backup").replace(file)
+        assert finished(tasks.add.enqueue(3)).return_value == [4]
 
 
 def test_a_start_that_hangs_or_is_refused_loses_nothing(monkeypatch):
@@ -231,7 +333,7 @@ def test_a_start_that_hangs_or_is_refused_loses_nothing(monkeypatch):
 
 
 def test_a_silent_connection_is_reported_and_replaced(monkeypatch, caplog):
-    has_due_rows = Table.has_due_rows
+    seconds_until_due = Table.seconds_until_due
     answered = threading.Event()
     silent = []
 
@@ -239,9 +341,9 @@ def test_a_silent_connection_is_reported_and_replaced(monkeypatch, caplog):
         if not silent:
             silent.append(threading.current_thread())
             answered.wait()
-        return has_due_rows(table)
+        return seconds_until_due(table)
 
-    monkeypatch.setattr(Table, "has_due_rows", hang_once)
+    monkeypatch.setattr(Table, "seconds_until_due", hang_once)
     monkeypatch.setattr(_feeder, "_PATIENCE", 0.5)
     with running():
         assert finished(tasks.add.enqueue(1)).return_value == [2]
@@ -252,9 +354,9 @@ def test_a_silent_connection_is_reported_and_replaced(monkeypatch, caplog):
 
 def test_urgent_rows_go_first_and_old_claims_get_half():
     old = [tasks.add.enqueue(number).id for number in range(4)]
-    Table().claim(4, -1, ())
+    Table().claim(4, -1, (), new_claim(NODE))
     new = [tasks.add.using(priority=priority).enqueue(1).id for priority in (-1, 0, 5, 0)]
-    assert [row.result_id for row in Table().claim(4, 600, ())] == [*old[:2], new[2], new[1]]
+    assert [row.result_id for row in Table().claim(4, 600, (), new_claim(NODE))] == [*old[:2], new[2], new[1]]
 
 
 def test_a_delayed_task_begins_no_earlier():
@@ -290,8 +392,9 @@ def work_of_a_round():
         if connection.vendor == "sqlite":
             connection.connection.set_progress_handler(lambda: steps.append(1), 10)
         before = counter()
-        assert table.has_due_rows()
-        table.delete(table.claim(32, 5, ()))
+        assert table.seconds_until_due() == 0
+        table.claims_ending(4, 6)
+        table.delete(table.claim(32, 5, (), new_claim(NODE)))
         work = counter() - before
     connection.close()
     return work

@@ -8,6 +8,7 @@ import sys
 import traceback
 from argparse import ArgumentParser, Namespace
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, cast
@@ -16,10 +17,11 @@ from django.conf import settings
 from django.core.management.base import BaseCommand
 
 from orbit_lite._system.processes import allow_restarts, own_command
-from orbit_lite.cli._node.serve import options_for_project
+from orbit_lite.cli._node.project import Project
 from orbit_lite.cli.main import _run
 from orbit_lite.django._groups import declared_groups
-from orbit_lite.django.apps import uses_backend
+from orbit_lite.django._settings import our_backends, project_identity
+from orbit_lite.node import LoadedConfig, NodeConfig
 from orbit_lite.node._reload import Reloader
 
 #: With this variable the command does nothing; see `_reaches_command`.
@@ -62,19 +64,32 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
     def handle(self, *args: str, **_: object) -> None:
         """Serve until the node is stopped."""
         # Import the modules now: they may use the ORM, which Django forbids in an event loop.
-        setups = partial(_setups, groups=declared_groups(), has_tasks=_has_tasks())
-        folder = Path(getattr(settings, "BASE_DIR", ""), "tasks.orbit")
-        status = _run(["serve", *args, *options_for_project(args, setups, folder)], self._reloader)
+        complete = partial(_complete, groups=declared_groups(), has_tasks=_has_tasks())
+        folder = Path(getattr(settings, "BASE_DIR", ""), "tasks.orbit").absolute()
+        project = Project(identity=project_identity(), folder=folder, complete=complete, reloader=self._reloader)
+        status = _run(["serve", *args], project)
         if status:
             raise SystemExit(status)  # `serve` has said why
 
 
 def _has_tasks() -> bool:
-    if not uses_backend():
+    if not our_backends():
         return False
     from orbit_lite.django._discovery import declared_tasks  # noqa: PLC0415  # Django 5.2 may lack its package
 
     return bool(declared_tasks())
+
+
+def _complete(loaded: LoadedConfig, *, groups: Collection[str], has_tasks: bool) -> NodeConfig:
+    """Return the user's settings with the project's setup functions, and with enough threads for its tasks."""
+    config = loaded.config
+    setups = _setups(config.actor_modules, groups=groups, has_tasks=has_tasks)
+    config = replace(config, actor_modules=(*config.actor_modules, *setups))
+    if not has_tasks:
+        return config
+    from orbit_lite.django._checks import threads_for  # noqa: PLC0415  # Django 5.2 may lack its package
+
+    return replace(config, actor_system=replace(config.actor_system, blocking_threads=threads_for(loaded)))
 
 
 def _setups(chosen: Sequence[str], *, groups: Collection[str], has_tasks: bool) -> list[str]:

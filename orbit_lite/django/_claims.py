@@ -1,0 +1,58 @@
+"""The numbers by which nodes claim rows, and how they reveal a node that is not in this node's cluster.
+
+A claim has 63 bits: a constant, a hash of the node's id, and a random part. The claims of release 0.6.0 are all random,
+which the constant tells. Only a warning depends on these parts.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable
+from hashlib import sha256
+from typing import Final
+
+from orbit_lite.model import NodeId
+
+_CONSTANT: Final = 0x4F5242
+#: The bits of the hash, and those of the random part.
+_BITS: Final = 20
+#: Seconds within which a node learns of a new member.
+_JOINING: Final = 5.0
+
+
+def new_claim(node_id: NodeId) -> int:
+    """Return the number for a node's next claim."""
+    return (_signature(node_id) << _BITS) + secrets.randbits(_BITS)
+
+
+def _signature(node_id: NodeId) -> int:
+    digest = int.from_bytes(sha256(str(node_id).encode()).digest())
+    return (_CONSTANT << _BITS) + digest % (1 << _BITS)
+
+
+class Strangers:
+    """The nodes whose claims a node has seen, and that it does not know as members."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self._members = {_signature(node_id)}
+        #: By signature, when a node's claim was first seen.
+        self._suspects: dict[int, float] = {}
+
+    @property
+    def has_suspects(self) -> bool:
+        """Whether `are_found` has anything to decide."""
+        return bool(self._suspects)
+
+    def see(self, claims: Iterable[int], now: float) -> None:
+        """Note claims that have just been made."""
+        for claim in claims:
+            signature = claim >> _BITS
+            if signature >> _BITS == _CONSTANT and signature not in self._members:
+                self._suspects.setdefault(signature, now)
+
+    def are_found(self, members: Iterable[NodeId], now: float) -> bool:
+        """Return whether a suspect has not become a member in time. Only its next claim makes it a suspect again."""
+        self._members.update(map(_signature, members))
+        suspects = {signature: seen for signature, seen in self._suspects.items() if signature not in self._members}
+        self._suspects = {signature: seen for signature, seen in suspects.items() if now - seen < _JOINING}
+        return len(self._suspects) < len(suspects)

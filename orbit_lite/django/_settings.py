@@ -1,0 +1,62 @@
+"""What a project's settings say about its backends and its database. This needs no package for tasks."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+from urllib.request import url2pathname
+
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import AppRegistryNotReady
+from django.db import DEFAULT_DB_ALIAS, connections, router
+from django.utils.module_loading import import_string
+
+
+def our_backends() -> dict[str, bool]:
+    """Return by alias, for each of our backends or subclass of one, whether it has an outbox."""
+    backends = {}
+    for alias, entry in getattr(settings, "TASKS", {}).items():
+        with suppress(AttributeError, AppRegistryNotReady, ImportError, KeyError):  # another backend, or a wrong entry
+            backends[alias] = import_string(entry["BACKEND"])._has_orbit_outbox
+    return backends
+
+
+def uses_outbox() -> bool:
+    """Return whether `TASKS` names an `OutboxBackend`. Only then does the application have a model and migrations."""
+    return any(our_backends().values())
+
+
+def outbox_connection() -> Any:
+    """Return this thread's connection to the database of the outbox; None if the project has no outbox."""
+    try:
+        model = apps.get_model("orbit_lite", "PendingTask")
+    except LookupError:
+        return None
+    return connections[router.db_for_write(model)]  # also for reads, since a replica lags
+
+
+def sqlite_file(connection: Any) -> Path | None:
+    """Return the file of a database; None unless it is SQLite on a disk."""
+    if connection.vendor != "sqlite" or connection.is_in_memory_db():
+        return None
+    name = str(connection.settings_dict["NAME"])
+    return Path(url2pathname(urlsplit(name).path) if name.startswith("file:") else name).absolute()
+
+
+def project_identity() -> str:
+    """Return what tells this project from others on the machine: its database, or else its module of settings.
+
+    A folder would change with each deploy, and many projects call their settings `config.settings`.
+    """
+    connection = outbox_connection() or connections[DEFAULT_DB_ALIAS]
+    database = connection.settings_dict
+    file = sqlite_file(connection)
+    if file is not None:
+        return str(file.resolve())
+    name = database["NAME"] or database["OPTIONS"].get("service")
+    if not name or connection.vendor == "sqlite":
+        return str(settings.SETTINGS_MODULE)
+    return f"{connection.vendor}://{database['HOST']}:{database['PORT']}/{name}"

@@ -1,0 +1,191 @@
+"""Refuses the start of a known node without its state.
+
+The machine notes where its nodes keep their state, to catch a start in the wrong folder or without a flag.
+Either mistake would serve empty actors at the address that clients know. A node is recognised by its port and its name;
+one without a name by its port and its actor modules. The notes lie beside the bookmarks, and hold no secrets. A note
+counts only while its folder has that node's log, so deleting or moving a folder starts afresh.
+
+The node of a project, such as Django's, is recognised by the project alone. The name of its note's file ends with a
+hash of the project. Such a node also leaves a note if its state is in a database.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import tempfile
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+from pathlib import Path
+
+from orbit_lite._system.shell import shell_word
+from orbit_lite.config import SecretUrl
+from orbit_lite.errors import ConfigurationError, OrbitError
+from orbit_lite.node.settings.naming import identified
+from orbit_lite.node.settings.node_config import NodeConfig, raft_directory
+from orbit_lite.security import bookmarks
+from orbit_lite.storage._data_dir import kept_name
+
+_HASH_LENGTH = 16
+_log = logging.getLogger("orbit_lite.node")
+
+
+@dataclass(frozen=True, slots=True)
+class _Note:
+    """Where a node keeps its state. A note without a `node_id` has the URL of a database as its `folder`."""
+
+    folder: str
+    node_id: str
+    cluster_id: str
+    modules: list[str]
+
+    @property
+    def is_database(self) -> bool:
+        return not self.node_id
+
+    def may_mean(self, config: NodeConfig, given: Path | None) -> bool:
+        """Return whether a start names no other cluster or folder. given: the user's relative `data_dir`, if any."""
+        tail = () if given is None else tuple(part for part in given.parts if part != "..")
+        parts = Path(self.folder).parts
+        return config.cluster_id in (self.cluster_id, "default") and parts[len(parts) - len(tail) :] == tail
+
+    def describes(self, config: NodeConfig) -> bool:
+        """Return whether a configuration with the same port means this node, though it may lack a flag."""
+        if config.node_id is not None:
+            return str(config.node_id) == self.node_id
+        return bool(self.modules) and sorted(config.actor_modules) == self.modules
+
+
+def check_folder(config: NodeConfig) -> None:
+    """Raise ConfigurationError if a node that has state elsewhere would found a cluster, or serve from memory.
+
+    config: after `with_raft`, before `identified`. An absolute `data_dir` is taken at its word, and so is a relative
+    one that differs from the remembered folder by more than the working folder.
+    """
+    given = config.data_dir
+    has_no_own_state = config.directory and config.state and not config.raft
+    if not config.port or config.join or has_no_own_state or (given is not None and given.is_absolute()):
+        return
+    folder = identified(config).data_dir if config.raft else None
+    if folder is not None and raft_directory(folder).exists():
+        return
+    _check_port(config, "*", folder, given)
+
+
+def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
+    """Raise ConfigurationError if a project's node would start without the state of the project's earlier nodes.
+
+    Args:
+        config: as for `check_folder`.
+        given: the `data_dir` that the user has chosen. The project's default folder is no such choice.
+    """
+    if config.join or config.seed_nodes or (given is not None and given.is_absolute()):
+        return
+    folder = identified(config).data_dir if config.raft else None
+    if folder is not None and raft_directory(folder).exists():
+        return
+    notes = [note for note in _notes(f"*-*-{_hash(project)}") if note.may_mean(config, given)]
+    if config.state and folder is None and any(note.is_database for note in notes):
+        return
+    for note in notes:
+        if not (note.is_database and config.state):
+            override = "give it another --cluster-id" if note.is_database else "first delete or rename that folder"
+            raise _refusal("this project's node", note, config, folder, override)
+    _check_port(config, "?" * _HASH_LENGTH, folder, given)  # `serve` and release 0.6.0 name no project
+
+
+def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Path | None) -> None:
+    """Raise ConfigurationError if a note for the node's port describes it. pattern: for the rest of the file's name."""
+    for note in _notes(f"{config.port}-{pattern}"):
+        if note.describes(config) and note.may_mean(config, given):
+            subject = f"node {note.node_id} at port {config.port}"
+            raise _refusal(subject, note, config, folder, "give it another --node-id or --grpc-port")
+
+
+def _refusal(subject: str, note: _Note, config: NodeConfig, folder: Path | None, override: str) -> ConfigurationError:
+    """Return the error for a start without a note's state.
+
+    Args:
+        folder: the empty folder that the node would use, if any.
+        override: how a node without a folder starts afresh.
+    """
+    mistake = "start without it"
+    if folder is not None:
+        mistake = f"found a new, empty cluster in {folder.absolute()}"
+        override = f"name that folder in full: --data-dir {shell_word(folder.absolute())}"
+    options = "its earlier --state and --directory" if note.is_database else f"--data-dir {shell_word(note.folder)}"
+    cluster = "" if note.cluster_id == config.cluster_id else f" --cluster-id {shell_word(note.cluster_id)}"
+    return ConfigurationError(
+        f"{subject} keeps its state in {note.folder}, and would now {mistake}. "
+        f"To resume, start it with {options}{cluster}. If this is meant to be a new node, {override}"
+    )
+
+
+def remember_folder(config: NodeConfig) -> None:
+    """Note the folder of a node that has started. config: after `identified`. A failure is only logged."""
+    if config.port:
+        _remember_folder(config, "")
+
+
+def remember_project(config: NodeConfig, project: str) -> None:
+    """Note the folder and the database of a project's node; see `remember_folder`."""
+    suffix = f"-{_hash(project)}"
+    if config.raft:
+        _remember_folder(config, suffix)
+    if config.state:
+        note = _Note(SecretUrl(config.state).shown, "", config.cluster_id, [])
+        _write(note, f"0-{_hash(config.cluster_id + suffix)}", suffix, Path.cwd())
+
+
+def _remember_folder(config: NodeConfig, suffix: str) -> None:
+    if config.data_dir is not None:
+        folder = config.data_dir.absolute()
+        note = _Note(str(folder), str(config.node_id), config.cluster_id, sorted(config.actor_modules))
+        _write(note, f"{config.port}-{_hash(repr((note.cluster_id, note.node_id)))}", suffix, folder)
+
+
+def _write(note: _Note, name: str, suffix: str, home: Path) -> None:
+    """Replace the note with a name, whatever its suffix was. home: the folder in which the node works."""
+    try:
+        if _is_temporary(home) and not _is_temporary(_place()):
+            return  # a test's, which the next test does not mean
+        _place().mkdir(parents=True, exist_ok=True)
+        file = _place() / f"{name}{suffix}"
+        file.write_text(json.dumps(asdict(note)), encoding="utf-8")
+        for earlier in set(_place().glob(f"{name}*")) - {file}:
+            earlier.unlink()
+    except (OSError, RuntimeError) as error:  # RuntimeError: the user has no home
+        _log.info("a start of this node in another folder will go unnoticed: %s", error)
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()[:_HASH_LENGTH]
+
+
+def _notes(pattern: str) -> Iterator[_Note]:
+    """Yield the notes in some files, newest first. Leave out those whose folders lack their nodes' logs."""
+    try:
+        files = sorted(_place().glob(pattern), key=lambda file: file.stat().st_mtime_ns, reverse=True)
+    except (OSError, RuntimeError):
+        return
+    for file in files:
+        with suppress(OSError, ValueError, TypeError, OrbitError):  # a damaged note keeps no node from starting
+            note = _Note(**json.loads(file.read_bytes()))
+            if note.is_database:
+                yield note
+                continue
+            kept = kept_name(Path(note.folder))
+            if kept is None:
+                file.unlink()
+            elif str(kept.node_id) == note.node_id and raft_directory(Path(note.folder)).exists():
+                yield note
+
+
+def _place() -> Path:
+    return bookmarks.folder().with_name("nodes")
+
+
+def _is_temporary(path: Path) -> bool:
+    return path.resolve().is_relative_to(Path(tempfile.gettempdir()).resolve())
