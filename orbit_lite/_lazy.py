@@ -6,7 +6,7 @@ import importlib.util
 import sys
 from collections.abc import Mapping
 
-from orbit_lite._compat.relocated import MOVED_NAMES
+from orbit_lite._compat.relocated import old_places, places_of
 
 
 def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
@@ -37,17 +37,3 @@ def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
         namespace["__all__"] = sorted({*namespace.get("__all__", ()), *places})
     if homes:
         namespace["__dir__"] = namespace["__all__"].copy
-
-
-def places_of(homes: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return for each name the module that has it, and its name there.
-
-    homes: by module, the names with spaces between them. `Old=New` stands for a name that is another one there.
-    """
-    words = ((home, word.split("=")) for home, names in homes.items() for word in names.split())
-    return {names[0]: (home, names[-1]) for home, names in words}
-
-
-def old_places(path: str) -> dict[str, tuple[str, str]]:
-    """Return the `places_of` the names that have left a module."""
-    return places_of(MOVED_NAMES.get(path.removeprefix("orbit_lite."), {}))

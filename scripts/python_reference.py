@@ -11,7 +11,7 @@ import inspect
 import pkgutil
 import re
 
-from orbit_lite._lazy import old_places
+from orbit_lite._compat.relocated import old_places
 from surface import RECORDS, SITE, read_internal
 
 #: The title of each module's page.

@@ -33,7 +33,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from orbit_lite._lazy import old_places
+from orbit_lite._compat.relocated import old_places
 from orbit_lite.cli.main import cli
 from orbit_lite.node import load_config
 
@@ -73,7 +73,7 @@ def is_ours(thing: object) -> bool:
 
 def is_deprecated(thing: object) -> bool:
     """Return whether this is an old form: an earlier record has it, and no page needs it."""
-    return str(getattr(thing, "__module__", "")).startswith("orbit_lite._compat")
+    return re.match(r"orbit_lite\.(_compat|(.*\.)?_?old_)", str(getattr(thing, "__module__", ""))) is not None
 
 
 def modules(package: str) -> dict[str, bool]:
@@ -460,7 +460,7 @@ def check(folder: Path, pages: list[str]) -> list[str]:
     unknown = internal - {fact.subject for fact in facts | released}
     for_users = {fact for fact in promised(facts, internal) if fact.subject not in internal}
     return [
-        *(f"{fact}\n  {problems[fact]}. Keep it in orbit_lite/_compat." for fact in sorted(problems.keys() - excepted)),
+        *(f"{fact}\n  {problems[fact]}. Keep it as an old form." for fact in sorted(problems.keys() - excepted)),
         *(f"{fact}\n  holds. Take it out of exceptions.toml." for fact in sorted(excepted - problems.keys())),
         *(
             f"{name}\n  is new, and no page describes it. Describe it, begin it with _, or list it in internal.toml."

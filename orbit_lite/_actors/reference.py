@@ -218,7 +218,7 @@ class ActorAccess:
                 raise Misuse(f"give the time limit to the call: actor({actor!r}).invoke(…, timeout={timeout})")
             return ActorRef(self._way(), AddressableReference.of(actor, key))
         if actor is None:
-            return _compat.load("actors").actor(self, addressable_type, key)
+            return _compat.load("_actors.old_forms").actor(self, addressable_type, key)
         once = "" if idempotency_key is None else _chosen_id(idempotency_key, _KEY)
         return proxy_to(actor, key, self._way(), limit_of(timeout), once)
 

@@ -1,8 +1,8 @@
 """Keeps programs of earlier releases working. Each old form warns, and names the new one.
 
 A deprecated member stands in its class, with `deprecated` or `Moved`. `old_calls` has the decorators for old arguments,
-and `relocated` lists old module paths and names. Longer code is in the module here that has the package's name, which
-`load` imports on first use.
+and `relocated` lists old module paths and names. Longer code is in a module `old_forms` of the package that it serves,
+or of the highest package that it needs. `load` imports such a module on first use.
 """
 
 from __future__ import annotations
@@ -81,6 +81,10 @@ class Moved:
         return functools.reduce(getattr, self._holders, instance)
 
 
-def load(package: str) -> Any:
-    """Return the module with the old forms of a package, such as `rpc`."""
-    return importlib.import_module(f"{__name__}.{package}")
+def load(path: str) -> Any:
+    """Import a module of old forms, and return it.
+
+    Args:
+        path: the module's path below `orbit_lite`, such as `rpc._old_forms`.
+    """
+    return importlib.import_module(f"orbit_lite.{path}")

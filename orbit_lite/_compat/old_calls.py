@@ -1,7 +1,7 @@
 """Decorators for functions and dataclasses that also take the arguments of an earlier release.
 
-Each decorator tells old calls from new ones. An old call goes to an *adapter* in this package, which gets the decorated
-function as its first argument.
+Each decorator tells old calls from new ones. An old call goes to an *adapter* among the old forms of a package. The
+adapter gets the decorated function as its first argument.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ IsOld: TypeAlias = Callable[[Sequence[Any], Mapping[str, Any]], bool]
 
 
 def _adapt(adapter: str, is_old: IsOld) -> Callable[[_Decorated], _Decorated]:
-    """Return the decorator that gives old calls to an adapter, such as `raft.start`."""
+    """Return the decorator that gives old calls to an adapter, such as `raft._old_forms.start`."""
 
     def decorate(new: Any) -> Any:
         if inspect.isclass(new):
@@ -44,7 +44,7 @@ def _adapt(adapter: str, is_old: IsOld) -> Callable[[_Decorated], _Decorated]:
 
 
 def _load(adapter: str) -> Any:
-    module, _, name = adapter.partition(".")
+    module, _, name = adapter.rpartition(".")
     return getattr(load(module), name)
 
 
@@ -124,27 +124,32 @@ def _may_give_values(arguments: Sequence[Any], named: Mapping[str, Any]) -> bool
     return not is_own or hasattr(handler, "_gives_values") or hasattr(relay, "_gives_values")
 
 
-actor_config = _adapt("actors.actor_config", lambda _, named: named.get("invocation_timeout", 0) in (None, "off"))
-actor_system = _adapt("actors.actor_system", _names("hosts", "placement", "homes"))
-register = _adapt("actors.register", lambda given, named: len(given) == 1 and "cls" in named)
-orbit_node = _adapt("node.orbit_node", _is_old_node)
-step_result = _adapt("node.step_result", lambda given, named: type(_argument(given, named, 1, "part")) is not str)
-raft_consensus = _adapt("raft.raft_consensus", _is_old_consensus)
-raft_metrics = _adapt("raft.raft_metrics", lambda given, _: len(given) > 5 and not isinstance(given[5], int))
-remember_peer = _adapt("raft.remember_peer", _names("store_id"))
-start = _adapt("raft.start", _is_old_transport)
-connection_pool = _adapt("rpc.connection_pool", _names("channel_factory"))
-connection_service = _adapt("services.connection_service", _may_give_values)
-invocation_stream = _adapt("services.invocation_stream", _names("config"))
-node_report = _adapt("services.node_report", _names("transport", "calls"))
-peer_streams = _adapt(
-    "services.peer_streams", lambda given, named: hasattr(_argument(given, named, 4, "config"), "max_waiting")
+actor_config = _adapt(
+    "_actors.old_forms.actor_config", lambda _, named: named.get("invocation_timeout", 0) in (None, "off")
 )
-node_config = _adapt("settings.node_config", _is_old_node_config)
-explain = _adapt("simulation.explain", lambda given, named: len(given) > 1 or "run" in named)
-summary = _adapt("simulation.summary", lambda given, _: len(given) > 1 and isinstance(given[1], int))
-write_snapshot = _adapt("storage.write_snapshot", lambda given, named: len(given) > 2 or "data" in named)
-method_stats = _adapt("telemetry.method_stats", lambda given, named: len(given) > 1 or bool(named))
+actor_system = _adapt("directory._old_actor_system.actor_system", _names("hosts", "placement", "homes"))
+register = _adapt("_actors.old_forms.register", lambda given, named: len(given) == 1 and "cls" in named)
+orbit_node = _adapt("node._old_forms.orbit_node", _is_old_node)
+step_result = _adapt(
+    "node._old_forms.step_result", lambda given, named: type(_argument(given, named, 1, "part")) is not str
+)
+raft_consensus = _adapt("raft._old_forms.raft_consensus", _is_old_consensus)
+raft_metrics = _adapt("raft._old_forms.raft_metrics", lambda given, _: len(given) > 5 and not isinstance(given[5], int))
+remember_peer = _adapt("raft._old_forms.remember_peer", _names("store_id"))
+start = _adapt("raft._old_forms.start", _is_old_transport)
+connection_pool = _adapt("rpc._old_forms.connection_pool", _names("channel_factory"))
+connection_service = _adapt("services._old_forms.connection_service", _may_give_values)
+invocation_stream = _adapt("services._old_forms.invocation_stream", _names("config"))
+node_report = _adapt("_admin.status.old_forms.node_report", _names("transport", "calls"))
+peer_streams = _adapt(
+    "services._old_forms.peer_streams",
+    lambda given, named: hasattr(_argument(given, named, 4, "config"), "max_waiting"),
+)
+node_config = _adapt("node.settings._old_forms.node_config", _is_old_node_config)
+explain = _adapt("testing.simulation._old_forms.explain", lambda given, named: len(given) > 1 or "run" in named)
+summary = _adapt("testing.simulation._old_forms.summary", lambda given, _: len(given) > 1 and isinstance(given[1], int))
+write_snapshot = _adapt("storage._old_forms.write_snapshot", lambda given, named: len(given) > 2 or "data" in named)
+method_stats = _adapt("telemetry._old_forms.method_stats", lambda given, named: len(given) > 1 or bool(named))
 text_formatter = _adapt(
-    "telemetry.text_formatter", lambda given, named: len(given) > 1 or bool(named.keys() - {"for_people"})
+    "telemetry._old_forms.text_formatter", lambda given, named: len(given) > 1 or bool(named.keys() - {"for_people"})
 )

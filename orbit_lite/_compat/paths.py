@@ -8,10 +8,9 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 from orbit_lite._compat import warn
-from orbit_lite._compat.relocated import RELOCATED
-from orbit_lite._lazy import old_places
+from orbit_lite._compat.relocated import PICKLED, RELOCATED, old_places
 
-_NEW_PATHS = {f"orbit_lite.{old}": f"orbit_lite.{new}" for old, new in RELOCATED.items()}
+_NEW_PATHS = {f"orbit_lite.{old}": f"orbit_lite.{new}" for old, new in (RELOCATED | PICKLED).items()}
 
 
 class OldPaths:
@@ -26,7 +25,9 @@ class OldPaths:
 
     def exec_module(self, module: ModuleType) -> None:
         new, places = importlib.import_module(_NEW_PATHS[module.__name__]), old_places(module.__name__)
-        warn(f"the module {module.__name__}", f"its code is in {new.__name__}. Import public names from their packages")
+        if module.__name__.removeprefix("orbit_lite.") in RELOCATED:
+            advice = f"its code is in {new.__name__}. Import public names from their packages"
+            warn(f"the module {module.__name__}", advice)
         names = getattr(new, "__all__", (name for name in vars(new) if not name.startswith("_")))
         vars(module).update(__all__=sorted({*names, *places}), __doc__=new.__doc__, _places=places)
 

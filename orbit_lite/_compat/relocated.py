@@ -1,5 +1,7 @@
 """Where the modules and names of earlier releases are now. The keys are old paths below `orbit_lite`."""
 
+from collections.abc import Mapping
+
 #: Modules that have moved together and kept their names, by their old and their new package.
 _TOGETHER = {
     ("actors", "_actors"): "actor_config mailbox ports proxy raised reference registry state transactions",
@@ -143,12 +145,12 @@ RELOCATED = {
     "rpc.client.balance.policies": "rpc.client.balance.balancer",
     "rpc.client.balance.watches": "rpc.client.balance.member",
     "rpc.config": "rpc.rpc_config",
-    "rpc.eager": "_compat.parked",
+    "rpc.eager": "_runtime.old_forms",
     "rpc.link.carrier": "rpc.link.connection",
     "rpc.link.handshakes": "rpc.link.secure",
     "rpc.link.wakeup": "_runtime.wakeup",
     "rpc.redial": "backoff",
-    "rpc.server.eager": "_compat.parked",
+    "rpc.server.eager": "_runtime.old_forms",
     "rpc.serving": "rpc.server.call",
     "rpc.wakeup": "_runtime.wakeup",
     "security.entries": "security.record",
@@ -178,7 +180,7 @@ RELOCATED = {
 #: Names that have left their module, by the module that has them now. `Old=New` stands for a new name. If the old
 #: module still has a file, that file must end with `_lazy.offer(__name__)`.
 MOVED_NAMES = {
-    "actors": {"orbit_lite._compat.actors": "Homes Hosts", "orbit_lite.directory": "Placement"},
+    "actors": {"orbit_lite.directory._old_actor_system": "Homes Hosts", "orbit_lite.directory": "Placement"},
     "actors.cell": {"orbit_lite._actors.call": "ActorCall"},
     "actors.held": {
         "orbit_lite._store.prepared": "HeldState=PreparedState held_state=prepared_state",
@@ -188,7 +190,7 @@ MOVED_NAMES = {
     "actors.plain": {"orbit_lite._values.base": "placed", "orbit_lite._values.changes.unknown": "UNKNOWN"},
     "actors.ports": {
         "orbit_lite._actors.transactions.ports": "OtherCoordinators",
-        "orbit_lite._compat.actors": "Hosts",
+        "orbit_lite.directory._old_actor_system": "Hosts",
         "orbit_lite.model": "Homes",
     },
     "actors.proxy": {"orbit_lite._actors.workflows.targets": "target_of"},
@@ -208,9 +210,9 @@ MOVED_NAMES = {
     "actors.transactions.running": {"orbit_lite._actors.turns.scope": "Joined current_run=current_scope refuse_stream"},
     "cli.cluster": {"orbit_lite.cli._data.actors": "actors"},
     "cli.output": {"orbit_lite._text": "duration moment"},
-    "cli.protoc": {"orbit_lite._compat.plugin_output": "with_own_bases"},
+    "cli.protoc": {"orbit_lite._generator.old_forms": "with_own_bases"},
     "codec.constructor": {"orbit_lite.codec.compile": "constructor_source"},
-    "directory": {"orbit_lite._compat.directory": "CachingNodeResolver MemberView Membership StaticNodeResolver"},
+    "directory": {"orbit_lite.directory._old_forms": "CachingNodeResolver MemberView Membership StaticNodeResolver"},
     "directory.commands": {
         "orbit_lite.directory.documents": "LONGEST_LEASE_MS SHORTEST_LEASE_MS",
         "orbit_lite.model.references": "reference_from_json reference_to_json",
@@ -220,7 +222,7 @@ MOVED_NAMES = {
         "orbit_lite.directory.replicated.directory": "ReplicatedLog",
     },
     "http2.blocks": {"orbit_lite.http2.fields": "ReadyBlock"},
-    "node": {"orbit_lite._compat.node": "DrainStep"},
+    "node": {"orbit_lite.node._old_forms": "DrainStep"},
     "node.cluster.certification": {"orbit_lite.security.registrar": "CERTIFICATES=MACHINE"},
     "node.cluster.ports": {"orbit_lite.node._local": "LocalNode"},
     "node.config": {"orbit_lite.node.settings.node_config": "NodeConfig raft_directory"},
@@ -248,14 +250,14 @@ MOVED_NAMES = {
     "rpc.handover": {"orbit_lite.rpc.client.handover": "Inbox=FromThread Outbox=ToThread"},
     "rpc.link.carrier": {"orbit_lite.rpc.link.connection": "Carrier=Connection"},
     "rpc.link.waiting": {"orbit_lite.rpc.link._budget": "Backlog Load"},
-    "rpc.method": {"orbit_lite._compat.rpc": "wrapped_method"},
+    "rpc.method": {"orbit_lite.rpc._old_forms": "wrapped_method"},
     "rpc.server": {"orbit_lite.rpc": "DrainResult Server"},
     "rpc.unary": {"orbit_lite.rpc.client.target": "UnaryMethod"},
     "rpc.waiting": {"orbit_lite.rpc.link._budget": "Backlog"},
     "security.registrar": {"orbit_lite.raft": "Log=RaftConsensus"},
     "services": {
-        "orbit_lite._compat.reports": "EndpointReport MethodReport TransportReport",
-        "orbit_lite._compat.services": "StreamConfig",
+        "orbit_lite._admin.status.old_forms": "EndpointReport MethodReport TransportReport",
+        "orbit_lite.services._old_forms": "StreamConfig",
     },
     "services.admin": {"orbit_lite.services": "AdminClient"},
     "services.admin.service": {"orbit_lite.services": "AdminClient"},
@@ -266,8 +268,35 @@ MOVED_NAMES = {
     "services.raft.service": {"orbit_lite.raft": "RaftNode=RaftConsensus"},
     "services.transactions": {"orbit_lite.services": "OrbitTransactionService"},
     "services.transactions.attendance": {"orbit_lite._client.transactions": "Attendance=Coordinators"},
-    "storage": {"orbit_lite._compat.storage": "write_backup"},
+    "storage": {"orbit_lite.storage._old_forms": "write_backup"},
     "storage.backup": {"orbit_lite.storage": "StoreReport describe write_backup"},
     "testing.simulation.faults": {"orbit_lite.testing.simulation": "Cluster=Simulation"},
     "testing.simulation.host": {"orbit_lite.testing.simulation.node": "Host=SimulatedNode"},
 }
+
+
+#: The private modules under which earlier releases have pickled the classes of old forms. No program imports these
+#: paths, so they give no warning.
+PICKLED = {
+    "_compat.actors": "directory._old_actor_system",
+    "_compat.directory": "directory._old_forms",
+    "_compat.http2": "http2._old_forms",
+    "_compat.node": "node._old_forms",
+    "_compat.reports": "_admin.status.old_forms",
+    "_compat.services": "services._old_forms",
+}
+
+
+def places_of(homes: Mapping[str, str]) -> dict[str, tuple[str, str]]:
+    """Return, for each name in a table of names, the module that defines it and its name in that module.
+
+    Args:
+        homes: the names of each module, with spaces between them. `Old=New` offers the module's `New` as `Old`.
+    """
+    words = ((home, word.split("=")) for home, names in homes.items() for word in names.split())
+    return {names[0]: (home, names[-1]) for home, names in words}
+
+
+def old_places(path: str) -> dict[str, tuple[str, str]]:
+    """Return where each name that has left the module `path` is now, in the form of `places_of`."""
+    return places_of(MOVED_NAMES.get(path.removeprefix("orbit_lite."), {}))

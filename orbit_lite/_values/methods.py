@@ -150,7 +150,7 @@ class Method:
         problem = f"actor {self.owner}: {self.name}: {problem}"
         if not is_lenient:
             raise ConfigurationError(problem)
-        _compat.load("actors").ignore_annotation(function, name, problem)
+        _compat.load("_actors.old_forms").ignore_annotation(function, name, problem)
         return None
 
     def refuse_form(self) -> InvocationFailed:

@@ -578,21 +578,21 @@ class Connection:
     @property
     @_compat.deprecated("use FrameReader(connection).has_more")
     def has_more(self) -> Any:
-        return _compat.load("http2").reader(self).has_more
+        return _compat.load("http2._old_forms").reader(self).has_more
 
     @property
     @_compat.deprecated("use FrameReader(connection).is_waiting")
     def is_waiting(self) -> Any:
-        return _compat.load("http2").reader(self).is_waiting
+        return _compat.load("http2._old_forms").reader(self).is_waiting
 
     @_compat.deprecated("use FrameReader(connection).next_timer")
     def next_timer(self) -> Any:
-        return _compat.load("http2").reader(self).next_timer()
+        return _compat.load("http2._old_forms").reader(self).next_timer()
 
     @_compat.deprecated("use FrameReader(connection).handle_timer")
     def handle_timer(self, now: float) -> Any:
-        return _compat.load("http2").reader(self).handle_timer(now)
+        return _compat.load("http2._old_forms").reader(self).handle_timer(now)
 
     @_compat.deprecated("use FrameReader(connection).receive")
     def receive(self, data: bytes | memoryview, now: float) -> Any:
-        return _compat.load("http2").receive(self, data, now)
+        return _compat.load("http2._old_forms").receive(self, data, now)

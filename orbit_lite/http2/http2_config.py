@@ -119,4 +119,4 @@ class Http2Config(Config):
         try:
             Config.__post_init__(self)
         except ConfigurationError as error:
-            raise _compat.load("http2").OutOfRange(error.message) from error
+            raise _compat.load("http2._old_forms").OutOfRange(error.message) from error

@@ -609,15 +609,15 @@ class OrbitNode(LocalNode, ActorAccess):
     @property
     @_compat.deprecated("use .directory.members()")
     def membership(self) -> Any:
-        return _compat.load("node").Members(self)
+        return _compat.load("node._old_forms").Members(self)
 
     @_compat.deprecated("use .samples()")
     def method_reports(self) -> Any:
-        return _compat.load("reports").calls_of(self.samples())
+        return _compat.load("_admin.status.old_forms").calls_of(self.samples())
 
     @_compat.deprecated("use .take_in(announcement)")
     def peer_joined(self, info: NodeInfo) -> None:
-        _compat.load("node").peer_joined(self, info)
+        _compat.load("node._old_forms").peer_joined(self, info)
 
 
 def _complete(config: NodeConfig, overrides: dict[str, Any], *, has_machines: bool) -> NodeConfig:

@@ -38,7 +38,7 @@ class StepResult:
     @property
     @_compat.deprecated("use .part")
     def step(self) -> Any:
-        return _compat.load("node").step(self)
+        return _compat.load("node._old_forms").step(self)
 
 
 @dataclass(frozen=True, slots=True)

@@ -352,7 +352,7 @@ class RaftConsensus:
         """
         timeout = limit_of(timeout)
         if data is None or not isinstance(machine, str):
-            machine, data = cast(tuple[str, bytes], _compat.load("raft").proposal(machine, data, kind))
+            machine, data = cast(tuple[str, bytes], _compat.load("raft._old_forms").proposal(machine, data, kind))
         if client and seq < 1:
             raise ConfigurationError(f"seq={seq}: the proposals of a session count from 1")
         check_types(data, client, seq, since or 0)

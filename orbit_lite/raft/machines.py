@@ -293,7 +293,7 @@ class Machines:
                 with as_failure_of(name, "snapshot"):
                     state: Any = machine.snapshot()
                     if callable(state):
-                        state = _compat.load("raft").snapshot_pieces(machine, state)
+                        state = _compat.load("raft._old_forms").snapshot_pieces(machine, state)
                     states[name] = _joined(state) if is_whole else state
         return Frozen(self.index, self.term, configuration, states, dict(self._last))
 

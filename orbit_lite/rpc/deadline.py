@@ -54,7 +54,7 @@ class Deadline:
     @staticmethod
     @_compat.deprecated("use Deadline.min(current_deadline(), Deadline.after(timeout))")
     def for_call(timeout: float | None, deadline: object | None) -> Any:
-        return _compat.load("rpc").call_deadline(timeout, deadline)
+        return _compat.load("rpc._old_forms").call_deadline(timeout, deadline)
 
 
 _lazy.offer(__name__)

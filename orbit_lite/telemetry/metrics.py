@@ -93,7 +93,7 @@ class Histogram:
     def record(self, value: float | None = None, seconds: float | None = None) -> None:
         """Add a number. seconds: deprecated."""
         new = self.new
-        new.append(value if value is not None else _compat.load("telemetry").duration(seconds))
+        new.append(value if value is not None else _compat.load("telemetry._old_forms").duration(seconds))
         if len(new) >= BATCH:
             self.sort_in()
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 PACKAGE = Path(__file__).parents[2] / "orbit_lite"
 #: These choose themselves when a task starts, or run on loops with a task factory of ours.
-EXEMPT = ("background.py", "_compat/parked.py", "_actors/workflows/", "testing/simulation/", "testing/_scenarios/")
+EXEMPT = ("background.py", "_runtime/old_forms.py", "_actors/workflows/", "testing/simulation/", "testing/_scenarios/")
 EXEMPT += ("_runtime/greenlets.py",)
 
 

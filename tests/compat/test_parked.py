@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from orbit_lite._compat.parked import ParkedTask
+from orbit_lite._runtime.old_forms import ParkedTask
 from orbit_lite._runtime.wakeup import Wakeup
 
 pytestmark = pytest.mark.fast_path

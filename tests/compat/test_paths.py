@@ -11,8 +11,7 @@ from unittest import mock
 import pytest
 
 import orbit_lite
-from orbit_lite._compat.relocated import RELOCATED
-from orbit_lite._lazy import old_places
+from orbit_lite._compat.relocated import RELOCATED, old_places
 from orbit_lite.model import _limits
 from orbit_lite.rpc.client import retry
 
@@ -114,3 +113,19 @@ def test_the_library_imports_nothing_by_an_old_path():
 def test_a_cached_result_of_release_0_2_finds_its_class(old):
     module, name = old.split()
     assert pickle.loads(f"corbit_lite.{module}\n{name}\n.".encode()).__name__ == name  # noqa: S301
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    ("module", "package", "name"),
+    [
+        ("actors", "actors", "Hosts"),
+        ("directory", "directory", "MemberView"),
+        ("node", "node", "DrainStep"),
+        ("reports", "services", "MethodReport"),
+        ("services", "services", "StreamConfig"),
+    ],
+)
+def test_a_pickle_of_an_old_form_loads_without_a_warning(module, package, name):
+    loaded = pickle.loads(f"corbit_lite._compat.{module}\n{name}\n.".encode())  # noqa: S301
+    assert loaded is getattr(importlib.import_module(f"orbit_lite.{package}"), name)

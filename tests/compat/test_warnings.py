@@ -7,14 +7,13 @@ import tomllib
 from pathlib import Path
 
 import orbit_lite.rpc
-from orbit_lite._compat.relocated import MOVED_NAMES
-from orbit_lite._lazy import old_places
+from orbit_lite._compat.relocated import MOVED_NAMES, old_places
 
 HERE = Path(__file__).parent
 TESTS = "\n".join(file.read_text(encoding="utf-8") for file in HERE.glob("test_*.py"))
 
 NEW_PROGRAM = """
-import asyncio, sys
+import asyncio, re, sys
 from orbit_lite import OrbitClient, OrbitNode, actor
 
 @actor("Echo")
@@ -27,7 +26,7 @@ async def main():
         assert await client.actor(Echo, "a").say("x") == "x"
 
 asyncio.run(main())
-print(*sorted(name for name in sys.modules if "orbit_lite._compat" in name))
+print(*sorted(name for name in sys.modules if re.match(r"orbit_lite.*[.]_?(compat|old_)", name)))
 from orbit_lite.actors import *
 from orbit_lite.directory import *
 from orbit_lite.services import *
@@ -38,8 +37,8 @@ def test_a_new_program_gets_no_warning_and_loads_no_old_code(tmp_path):
     command = [sys.executable, "-W", "error::DeprecationWarning:__main__", "-c", NEW_PROGRAM]
     outcome = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert (outcome.stdout, outcome.stderr) == (
-        "orbit_lite._compat orbit_lite._compat.old_calls orbit_lite._compat.paths orbit_lite._compat.relocated "
-        "orbit_lite._compat.reports\n",  # every `status` fills the fields that old clients read
+        "orbit_lite._admin.status.old_forms "  # every `status` fills the fields that old clients read
+        "orbit_lite._compat orbit_lite._compat.old_calls orbit_lite._compat.paths orbit_lite._compat.relocated\n",
         "",
     )
 

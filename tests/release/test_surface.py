@@ -137,7 +137,7 @@ def test_the_check_fails_for_a_broken_fact_and_for_an_exception_that_is_not_need
     (tmp_path / "internal.toml").touch()
     monkeypatch.setattr(surface, "RECORDS", tmp_path)
     assert surface.check(tmp_path, PAGES) == [
-        "name orbit_lite.Lost\n  is gone. Keep it in orbit_lite/_compat.",
+        "name orbit_lite.Lost\n  is gone. Keep it as an old form.",
         "name orbit_lite.Channel\n  holds. Take it out of exceptions.toml.",
     ]
     assert surface.main(["check"]) == 1

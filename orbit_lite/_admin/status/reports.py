@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from orbit_lite import _compat
+from orbit_lite._admin.status import old_forms as old_reports
 from orbit_lite._compat import old_calls
-from orbit_lite._compat import reports as old_reports
 from orbit_lite.actors import ActorView
 from orbit_lite.converters._derived import Converter, Custom, Field
 from orbit_lite.converters._forms import MILLISECONDS, Form

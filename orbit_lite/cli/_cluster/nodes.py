@@ -38,7 +38,7 @@ def status(*, node: Remote, as_json: bool) -> None:
 
 
 def _status_document(report: NodeReport) -> Json:
-    transport = _compat.load("reports").transport_of(report.samples)
+    transport = _compat.load("_admin.status.old_forms").transport_of(report.samples)
     return {
         "node_id": str(report.node.id),
         "url": report.node.url,
@@ -86,7 +86,7 @@ def _endpoints(report: NodeReport) -> list[dict[str, str | float]]:
     names = "endpoint", "connections", "open_streams", "requests", "errors"
     return [
         {name: getattr(one, name) for name in names} | {"average_latency_ms": round(one.average_latency * 1000, 3)}
-        for one in _compat.load("reports").transport_of(report.samples).endpoints
+        for one in _compat.load("_admin.status.old_forms").transport_of(report.samples).endpoints
     ]
 
 
@@ -122,7 +122,7 @@ def _calls(report: NodeReport) -> list[tuple[str, int, int, dict[str, float]]]:
     quantiles = "p50", "p90", "p99", "max"
     return [
         (one.method, one.calls, one.errors, {name: round(getattr(one, name) * 1000, 3) for name in quantiles})
-        for one in _compat.load("reports").calls_of(report.samples)
+        for one in _compat.load("_admin.status.old_forms").calls_of(report.samples)
     ]
 
 

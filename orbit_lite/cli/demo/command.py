@@ -136,7 +136,7 @@ def demo(
             result = await cluster.guard(playing)
             report = Report(name, sheet, opening, result, limit)
             if as_json:
-                print_json(await _compat.load("demo").with_old_fields(document(report), cluster))
+                print_json(await _compat.load("_demo.old_forms").with_old_fields(document(report), cluster))
             else:
                 print_report(report, everything=everything)
             if is_staying:

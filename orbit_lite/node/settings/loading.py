@@ -111,7 +111,7 @@ def load_config(
         file = None if path is None else path_of(path)
     except ValueError as error:
         raise ConfigurationError(f"the configuration file {shown(str(path))}: must be {error}") from error
-    old = _compat.load("settings")
+    old = _compat.load("node.settings._old_forms")
     said = _options({old.renamed(name): value for name, value in (overrides or {}).items()})
     written = {} if file is None else _flatten(_read_file(file), file)
     found: dict[str, tuple[object, str]] = {}

@@ -38,7 +38,7 @@ def with_raft(config: NodeConfig) -> NodeConfig:
     to keep.
     """
     if config.raft and not (config.new_cluster or config.join or config.seed_nodes):
-        return cast(NodeConfig, _compat.load("settings").founding_alone(config))
+        return cast(NodeConfig, _compat.load("node.settings._old_forms").founding_alone(config))
     if config.data_dir is None or config.raft:
         return config
     if config.directory and config.state:

@@ -281,7 +281,7 @@ class NodeConfig(Config):
 
     def _old_timing(self, name: str) -> Any:
         _compat.warn(f"NodeConfig.raft_{name}", f"use .consensus.{name}")
-        return _compat.load("settings").own_timing(self, name)
+        return _compat.load("node.settings._old_forms").own_timing(self, name)
 
     raft_election_timeout_min = property(lambda self: self._old_timing("election_timeout_min"))
     raft_election_timeout_max = property(lambda self: self._old_timing("election_timeout_max"))

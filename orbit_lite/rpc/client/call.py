@@ -613,5 +613,5 @@ class ClientCall(Generic[Q, R]):
     @wait_for_ready.setter
     @_compat.deprecated("use Channel(wait_for_ready=True)")
     def wait_for_ready(self, value: bool) -> None:
-        self._stream.caller = _compat.load("rpc").WithOwnTarget(self._stream.caller)
+        self._stream.caller = _compat.load("rpc._old_forms").WithOwnTarget(self._stream.caller)
         self._stream.caller.target.wait_for_ready = value

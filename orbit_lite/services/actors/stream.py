@@ -171,7 +171,7 @@ class InvocationStream:
         A call without a timeout is deprecated, and returns the result's value instead of its text.
         """
         if timeout is None:
-            return cast(JsonText, await _compat.load("services").invoke(self, request, attempts))
+            return cast(JsonText, await _compat.load("services._old_forms").invoke(self, request, attempts))
         call = _Call(request)
         deadline = current_deadline()
         limit = timeout if deadline is None else min(timeout, deadline.remaining())
@@ -391,7 +391,7 @@ class InvocationStream:
     @property
     @_compat.deprecated("pass max_in_flight and max_waiting to InvocationStream")
     def config(self) -> Any:
-        return _compat.load("services").config(self)
+        return _compat.load("services._old_forms").config(self)
 
     @property
     @_compat.deprecated("the logger orbit_lite.services has such answers at level DEBUG")

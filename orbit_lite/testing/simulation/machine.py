@@ -159,7 +159,7 @@ class Replica:
         sessions = {client: [seq, result.hex()] for client, (seq, result) in sorted(self.sessions.items())}
         state: Any = self.machine.snapshot()
         if callable(state):
-            state = _compat.load("raft").snapshot_pieces(self.machine, state)
+            state = _compat.load("raft._old_forms").snapshot_pieces(self.machine, state)
         return json.dumps(sessions).encode() + b"\n" + (state if isinstance(state, bytes) else b"".join(state))
 
     def restore(self, data: bytes) -> None:

@@ -13,8 +13,8 @@ import betterproto
 import pytest
 
 import orbit_lite.codec
-from orbit_lite._compat.plugin_output import with_own_bases
 from orbit_lite._generator import protoc
+from orbit_lite._generator.old_forms import with_own_bases
 from orbit_lite.codec import decode, encode
 from orbit_lite.codec.descriptors import DescriptorPool
 from orbit_lite.rpc import Channel, Server

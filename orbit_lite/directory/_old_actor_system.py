@@ -1,18 +1,16 @@
-"""The old forms of `orbit_lite.actors`."""
+"""The old form of `ActorSystem`, which took hosts and homes instead of a directory."""
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from itertools import count
 from typing import Any, Protocol
 
-from orbit_lite._compat import warn, warn_about
-from orbit_lite._compat.results import give_values
+from orbit_lite._actors.old_forms import give_values
+from orbit_lite._compat import warn
 from orbit_lite._values.arguments import render_json
-from orbit_lite.actors import ActorConfig, ActorRegistry, ActorSystem, parse_arguments, render_arguments
-from orbit_lite.config import YEAR
+from orbit_lite.actors import ActorRegistry, ActorSystem, parse_arguments, render_arguments
 from orbit_lite.directory.placement import Placement
 from orbit_lite.errors import AddressableNotFound, ConfigurationError
 from orbit_lite.model import AddressableReference, InvocationReason, InvocationRequest, JsonText, NodeId
@@ -107,28 +105,3 @@ def actor_system(
     directory = _Directory(self, hosts, placement or Placement(), homes)
     new(self, node_id, registry=registry, invoker=invoker, directory=directory, **{"backoff": None, **others})
     give_values(self, "handle")
-
-
-def actor_config(new: Callable[..., None], self: ActorConfig, **settings: Any) -> None:
-    warn("An invocation_timeout without a limit", 'it means 366 days; write a duration, such as "30d"')
-    new(self, **settings | {"invocation_timeout": YEAR})
-
-
-def register(new: Callable[..., Any], self: object, /, **given: Any) -> Any:
-    warn("register(cls=)", "pass the class by position")
-    return new(self, given.pop("cls"), **given)
-
-
-def actor(access: Any, addressable_type: str | None, key: object) -> Any:
-    """Return what `ActorAccess.actor` does for a call without its first argument."""
-    if addressable_type is None:
-        raise TypeError("actor() needs an actor's class, or the name of its type")
-    warn("actor(addressable_type=)", "pass the type by position")
-    return access.actor(addressable_type, key)
-
-
-def ignore_annotation(function: object, name: str, problem: str) -> None:
-    """Report an annotation that is ignored, as all used to be. The log has it, too, since Python hides the warning."""
-    advice = f"{problem}. Until you correct it, values pass as plain JSON"
-    warn_about(function, f"The unusable annotation of {name!r}", advice)
-    logging.getLogger("orbit_lite.actors").warning("the annotation of %r is ignored: %s", name, advice)

@@ -6,7 +6,7 @@ from operator import attrgetter
 from typing import Any
 
 from orbit_lite._admin.status.client import AdminClient
-from orbit_lite._compat.reports import calls_of
+from orbit_lite._admin.status.old_forms import calls_of
 from orbit_lite.errors import OrbitError
 from orbit_lite.services import RaftAdminClient
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from orbit_lite._admin.status.reports import NodeReport
+from orbit_lite._actors.old_forms import AsText, give_values
 from orbit_lite._compat import warn
-from orbit_lite._compat.reports import Given, MethodReport, TransportReport
-from orbit_lite._compat.results import AsText, give_values
 from orbit_lite.actors import ActorConfig, parse_result
 from orbit_lite.config import Config, number, seconds, whole
 from orbit_lite.errors import ConfigurationError
@@ -85,17 +83,3 @@ def connection_service(
     new: Callable[..., None], self: object, node_id: NodeId, handler: object, *, relay: object = None, **others: Any
 ) -> None:
     new(self, node_id, AsText(handler, "handle"), relay=None if relay is None else AsText(relay, "invoke"), **others)
-
-
-def node_report(
-    new: Callable[..., None],
-    self: NodeReport,
-    *,
-    node: object,
-    transport: TransportReport | None = None,
-    calls: Iterable[MethodReport] = (),
-    **others: Any,
-) -> None:
-    warn("NodeReport(transport=, calls=)", "pass samples=")
-    samples = Given.of(others.pop("samples", ()), transport or TransportReport(), calls)
-    new(self, node=node, samples=samples, **others)

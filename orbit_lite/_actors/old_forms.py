@@ -1,12 +1,18 @@
-"""Handlers and invokers used to return a result's value. Now they return its JSON text."""
+"""The old forms of `orbit_lite.actors`.
+
+Handlers and invokers of earlier releases return a result's value, where the library now expects its JSON text.
+"""
 
 from __future__ import annotations
 
 import inspect
+import logging
+from collections.abc import Callable
 from typing import Any
 
-from orbit_lite._compat import warn_about
+from orbit_lite._compat import warn, warn_about
 from orbit_lite._values.arguments import parse_result, render_json
+from orbit_lite.config import YEAR
 from orbit_lite.errors import SerializationError
 from orbit_lite.model import Json, JsonText
 
@@ -63,3 +69,28 @@ def _is_json(result: object) -> bool:
     except SerializationError:
         return False
     return True
+
+
+def actor_config(new: Callable[..., None], self: object, **settings: Any) -> None:
+    warn("An invocation_timeout without a limit", 'it means 366 days; write a duration, such as "30d"')
+    new(self, **settings | {"invocation_timeout": YEAR})
+
+
+def register(new: Callable[..., Any], self: object, /, **given: Any) -> Any:
+    warn("register(cls=)", "pass the class by position")
+    return new(self, given.pop("cls"), **given)
+
+
+def actor(access: Any, addressable_type: str | None, key: object) -> Any:
+    """Return what `ActorAccess.actor` does for a call without its first argument."""
+    if addressable_type is None:
+        raise TypeError("actor() needs an actor's class, or the name of its type")
+    warn("actor(addressable_type=)", "pass the type by position")
+    return access.actor(addressable_type, key)
+
+
+def ignore_annotation(function: object, name: str, problem: str) -> None:
+    """Report an annotation that is ignored, as all used to be. The log has it, too, since Python hides the warning."""
+    advice = f"{problem}. Until you correct it, values pass as plain JSON"
+    warn_about(function, f"The unusable annotation of {name!r}", advice)
+    logging.getLogger("orbit_lite.actors").warning("the annotation of %r is ignored: %s", name, advice)

@@ -8,14 +8,14 @@ from dataclasses import fields, replace
 from typing import Any
 
 from orbit_lite._compat import warn
-from orbit_lite._compat.directory import MemberView, member_view
 from orbit_lite._compat.old_calls import NODE_FIELDS
-from orbit_lite._compat.raft import named
 from orbit_lite.actors import ActorConfig
+from orbit_lite.directory._old_forms import MemberView, member_view
 from orbit_lite.model import NodeInfo
 from orbit_lite.node import NodeConfig, OrbitNode, StepResult
 from orbit_lite.node.cluster.announced import AnnouncedMembership
 from orbit_lite.raft import StateMachine
+from orbit_lite.raft._old_forms import named
 
 
 def orbit_node(

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from orbit_lite._compat import warn
 from orbit_lite.telemetry import Sample
 from orbit_proto.orbit import lite
 
@@ -141,3 +142,20 @@ def samples_of(answer: lite.GetStatusResponse) -> tuple[Sample, ...]:
     endpoints = tuple(_from_wire(EndpointReport, one) for one in answer.transport.endpoints)
     transport = _from_wire(TransportReport, answer.transport, endpoints=endpoints)
     return Given.of((), transport, (_from_wire(MethodReport, one) for one in answer.calls))
+
+
+# ---------------------------------------------------------------- NodeReport
+
+
+def node_report(
+    new: Callable[..., None],
+    self: object,
+    *,
+    node: object,
+    transport: TransportReport | None = None,
+    calls: Iterable[MethodReport] = (),
+    **others: Any,
+) -> None:
+    warn("NodeReport(transport=, calls=)", "pass samples=")
+    samples = Given.of(others.pop("samples", ()), transport or TransportReport(), calls)
+    new(self, node=node, samples=samples, **others)
