@@ -480,10 +480,11 @@ def programs_of(page: Path) -> str:
 
 
 def keep_programs(root: Path, folder: Path) -> None:
-    """Copy the examples and the pages' programs, for tests/docs."""
+    """Copy the examples, and the pages' programs that no earlier release has, for tests/docs."""
+    recorded = {page.read_text(encoding="utf-8") for page in folder.parent.glob("*/*.md")}
     for page in page_files(root):
         programs = programs_of(page)
-        if programs:
+        if programs and programs not in recorded:
             folder.mkdir(parents=True, exist_ok=True)
             name = "-".join(page.relative_to(root).parts).removeprefix("docs-")
             (folder / name).write_text(programs, encoding="utf-8")

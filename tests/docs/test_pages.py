@@ -106,12 +106,10 @@ def test_a_page_can_be_followed(page: Path, reader: Any, request: pytest.Fixture
 
 
 def distinct_released_pages() -> Iterator[Any]:
-    """Yield the recorded pages, except those whose blocks run anyway: on today's page, or for another release."""
-    seen = {programs_of(page) for page in PAGES}
+    """Yield the recorded pages, except those whose blocks run anyway on today's page."""
+    today = {programs_of(page) for page in PAGES}
     for page in RELEASED:
-        programs = page.read_text(encoding="utf-8")
-        if programs not in seen:
-            seen.add(programs)
+        if page.read_text(encoding="utf-8") not in today:
             yield pytest.param(page, marks=MARKS["django-tasks.md"] if page.name == "app-django-tasks.md" else ())
 
 

@@ -168,6 +168,8 @@ def test_a_record_has_what_is_new_and_the_programs_of_the_pages_and_never_change
     assert [surface.main(["record", "2"]) for _ in range(2)] == [0, 2]
     assert (records / "2.txt").read_text(encoding="utf-8") == "setting a: off\n"
     assert (tmp_path / "programs/2/README.md").read_text(encoding="utf-8") == "```python\nprint(1)\n```\n"
+    assert surface.main(["record", "3"]) == 0
+    assert not (tmp_path / "programs/3").exists()  # release 2 has the same program
 
 
 @pytest.fixture
