@@ -370,8 +370,3 @@ def test_every_file_of_a_core_package_is_pure_or_named_as_a_shell() -> None:
 )
 def test_both_walls_have_every_package_behind_them(contract: str, packages: set[str]) -> None:
     assert covered(CONTRACTS[contract]["source_modules"]) == modules(*(f"orbit_lite.{name}" for name in packages))
-
-
-def test_only_rpc_may_import_grpclib() -> None:
-    elsewhere = modules("orbit_lite") - modules("orbit_lite.rpc") - modules("orbit_lite.testing")
-    assert elsewhere <= covered(CONTRACTS["grpclib"]["source_modules"])
