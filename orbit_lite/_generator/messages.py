@@ -16,7 +16,7 @@ from orbit_lite._generator.scope import Scope, block, listed
 from orbit_lite.codec._json.messages import WRAPPERS
 from orbit_lite.codec.declarations import get, is_repeated, option
 from orbit_lite.codec.descriptors import PYTHON_TYPES, DescriptorError, described
-from orbit_lite.codec.plan import json_name
+from orbit_lite.codec.plan import DescribedField, json_name
 from orbit_lite.codec.scalars import SCALARS
 from orbit_lite.errors import quote
 
@@ -68,10 +68,38 @@ def message_class(scope: Scope, full_name: str, message: pb.DescriptorProto) -> 
 
 
 def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str, attributes: Container[str]) -> str:
+    meta, type_name = described(scope.schema.pool, message, field)
+    meta = dataclasses.replace(
+        meta,
+        proto_name=None if field.name == name.removesuffix("_") else field.name,
+        json_name=None if meta.json_name == json_name(field.name) else meta.json_name,
+    )
+    hint, arguments = field_source(scope, message, field, (meta, type_name), attributes)
+    if type_name:  # `from __future__ import annotations` would hide a subpackage of that name
+        hint = repr(hint)
+    head, newline, rest = listed(f"{name}: {hint} = {scope.runtime}.field(", arguments).partition("\n")
+    return head + _HIDES * (name in ("load", "dump")) + newline + rest
+
+
+def field_source(
+    scope: Scope,
+    outer: str,
+    field: pb.FieldDescriptorProto,
+    description: tuple[DescribedField, str],
+    attributes: Container[str],
+) -> tuple[str, list[str]]:
+    """Return the annotation of a field or an extension, and the arguments of `generated.field` that declare it.
+
+    Args:
+        outer: the full name of the message or package in which it is declared.
+        description: its metadata and the name of its type, as from `described`.
+        attributes: the names in its class, which may hide builtins.
+    """
+
     def scalar(kind: str) -> str:
         return scope.builtin(PYTHON_TYPES.get(kind, int).__name__, attributes)
 
-    meta, type_name = described(scope.schema.pool, message, field)
+    meta, type_name = description
     key, kind = meta.map_types or (None, meta.proto_type)
     is_nullable = scope.schema.nullable
     has_default = meta.optional and not get(field, "proto3_optional", False) and not is_nullable
@@ -80,9 +108,7 @@ def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str
     meta = dataclasses.replace(
         meta,
         wraps=_WRAPPED.get(type_name),
-        proto_name=None if field.name == name.removesuffix("_") else field.name,
-        json_name=None if meta.json_name == json_name(field.name) else meta.json_name,
-        default=_default(scope, message, field, kind, type_name) if has_default else None,
+        default=_default(scope, outer, field, kind, type_name) if has_default else None,
     )
     if type_name in _TIMES:
         hint = f"{scope.module('datetime')}.{_TIMES[type_name]}"
@@ -101,8 +127,6 @@ def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str
         empty = f"lambda: {hint}.try_value(0)"
     elif kind != "message":
         empty = repr(SCALARS[kind].default)
-    if type_name:  # `from __future__ import annotations` would hide a subpackage of that name
-        hint = repr(hint)
     arguments = [str(meta.number), repr(meta.proto_type)]
     for item in dataclasses.fields(meta)[2:]:
         if isinstance(value := getattr(meta, item.name), float) and not math.isfinite(value):
@@ -111,8 +135,7 @@ def _field(scope: Scope, message: str, field: pb.FieldDescriptorProto, name: str
             arguments.append(f"{item.name}={value!a}")
     if is_nullable and empty is not None:
         arguments.append(f"empty={empty}")
-    head, newline, rest = listed(f"{name}: {hint} = {scope.runtime}.field(", arguments).partition("\n")
-    return head + _HIDES * (name in ("load", "dump")) + newline + rest
+    return hint, arguments
 
 
 def _values(enum: pb.EnumDescriptorProto) -> dict[str, int]:

@@ -9,9 +9,11 @@ from typing import Any
 
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite._generator import library, names
+from orbit_lite._generator.extensions import extension_object
 from orbit_lite._generator.messages import enum_class, message_class
 from orbit_lite._generator.schema import Schema
-from orbit_lite._generator.scope import Scope
+from orbit_lite._generator.scope import Scope, block
 from orbit_lite._generator.services import service_classes
 from orbit_lite.errors import quote
 
@@ -25,12 +27,15 @@ _WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
     pb.EnumDescriptorProto: enum_class,
     pb.DescriptorProto: message_class,
     pb.ServiceDescriptorProto: service_classes,
+    pb.FieldDescriptorProto: extension_object,
 }
 
 
-def files_of(descriptors: Sequence[bytes], sources: Sequence[str] = (), *, nullable: bool = False) -> dict[Path, bytes]:
+def files_of(
+    descriptors: Sequence[bytes], sources: Sequence[str] = (), *, nullable: bool = False, standalone: bool = False
+) -> dict[Path, bytes]:
     """Return the files by their path in the output folder. The arguments and errors are those of `Schema`."""
-    schema = Schema(descriptors, sources, nullable=nullable)
+    schema = Schema(descriptors, sources, nullable=nullable, standalone=standalone)
     files = {Path(DESCRIPTORS): schema.descriptor_set}
     for package in schema.packages.values():
         for folder in Path(*package.path).parents:
@@ -46,11 +51,29 @@ def sources_of(module: bytes) -> set[str]:
 
 
 def _module(scope: Scope) -> str:
-    classes = [_WRITERS[type(item)](scope, name, item) for name, item in scope.package.declarations.items()]
-    imports = sorted(f"{statement} as {alias}" for statement, alias in scope.imports.items())
+    package = scope.package
+    classes = [_aliases(scope)] if package.of_library else []
+    for name, item in package.declarations.items():
+        if name not in package.of_library:
+            classes.append(_WRITERS[type(item)](scope, name, item))
+    if unexecuted := sorted(scope.imports.keys() - scope.executed):
+        lines = [f"{statement} as {scope.imports[statement]}" for statement in unexecuted]
+        classes.insert(0, block(f"if {scope.module('typing')}.TYPE_CHECKING", lines))
+    imports = sorted(f"{statement} as {scope.imports[statement]}" for statement in scope.executed)
     head = [f"{MARK} by orbit-lite. DO NOT EDIT!", "# sources:"]
-    head += [f"#   {quote(name, 1000)}" for name in scope.package.files]
+    head += [f"#   {quote(name, 1000)}" for name in package.files]
     head += ["", *(line for line in imports if line.startswith("import "))]
     # Packages may import each other, so each defines its own classes first.
     foot = [f"{line}  # noqa: E402" for line in imports if line.startswith("from ")]
     return "\n\n\n".join(["\n".join(head), *classes, "\n".join(foot)]).rstrip() + "\n"
+
+
+def _aliases(scope: Scope) -> str:
+    """Return the source that offers the library's classes under the names that they would have in this module."""
+    package = scope.package
+    home = scope.module(f"{library.PACKAGE}.{package.name}")
+    lines = []
+    for full_name, cls in package.classes.items():
+        if full_name in package.of_library:
+            lines.append(f"{cls} = {home}.{names.of_class(full_name.removeprefix(f'{package.name}.'))}")
+    return "\n".join(lines)

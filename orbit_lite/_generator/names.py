@@ -18,6 +18,8 @@ from orbit_lite.codec import Message
 #: `load` and `dump` are common names of fields, and no other method needs the two that they hide.
 OF_MESSAGES = frozenset(dir(Message)) - {"load", "dump"}
 OF_STUBS = frozenset({"channel", "timeout", "deadline", "metadata"})
+#: The builtins that generated modules use. An extension of such a name would hide them in all classes.
+OF_MODULES = frozenset({"bool", "bytes", "dict", "float", "int", "list", "str"})
 #: With `is_integer` of later Pythons, so that the output does not depend on the interpreter.
 _OF_ENUMS = frozenset(dir(betterproto.Enum)) | {"is_integer", "mro", "_value_map_", "_member_map_"}
 _OF_OUR_ENUMS = frozenset({"_full_name", "_proto_names", "_by_json_name"})
@@ -54,6 +56,11 @@ def of_class(name: str) -> str:
 def of_attributes(names: Iterable[str], reserved: Iterable[str] = ()) -> dict[str, str]:
     """Return the names of fields or methods."""
     return distinct({name: safe_snake_case(name) for name in names}, reserved)
+
+
+def of_extensions(names: Iterable[str], reserved: Iterable[str]) -> dict[str, str]:
+    """Return the names of a module's extensions: `order_gift` for `Order.gift`."""
+    return distinct({name: safe_snake_case(name.replace(".", "_")) for name in names}, {*reserved, *OF_MODULES})
 
 
 def of_members(enum: str, values: Mapping[str, int]) -> dict[str, str]:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import betterproto
 
 from orbit_lite._generator.modules import files_of
-from orbit_lite._generator.schema import EDITION_2023, EDITION_PROTO2
+from orbit_lite._generator.schema import EDITION_2024, EDITION_PROTO2
 from orbit_lite.codec import Message, decode, encode
 from orbit_lite.errors import ConfigurationError, OrbitError, quote
 
@@ -43,7 +43,7 @@ def main() -> None:
     """Answer the CodeGeneratorRequest on stdin."""
     if sys.argv[1:] or sys.stdin.isatty():
         sys.exit("this is a plugin of protoc and buf: protoc --orbit-lite_out=OUT_DIR FILE...")
-    response = _Response("", _PROTO3_OPTIONAL | _EDITIONS, EDITION_PROTO2, EDITION_2023)
+    response = _Response("", _PROTO3_OPTIONAL | _EDITIONS, EDITION_PROTO2, EDITION_2024)
     try:
         request = decode(_Request, sys.stdin.buffer.read())
         if request.parameter not in ("", "unset=default", "unset=none"):

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
+from orbit_lite._generator import library
 from orbit_lite._generator.modules import DESCRIPTORS, MARK, files_of, sources_of
 from orbit_lite._system.files import check_name
 from orbit_lite.codec import DecodeError, decode
@@ -37,10 +38,17 @@ class Generated:
     warnings: tuple[str, ...]
 
 
-def generate(sources: Sequence[str], *, include: Sequence[Path], nullable: bool = False) -> Generated:
+def generate(
+    sources: Sequence[str], *, include: Sequence[Path], nullable: bool = False, standalone: bool = False
+) -> Generated:
     """Compile .proto files and everything that they import, except the well-known types of the library.
 
-    sources: paths of files in a folder of `include`, or their names as in an import. nullable: see `Schema`.
+    Args:
+        sources: paths of files in a folder of `include`, or their names as in an import.
+        include: the folders in which imports are looked up. The library's own files come after them.
+        nullable: see `Schema`.
+        standalone: neither the library's files nor its classes are used.
+
     Raises ToolsMissing, IoError if a file does not exist, and ParseError with protoc's lines `file:line:column: …`.
     """
     protoc = _find_protoc()
@@ -53,21 +61,26 @@ def generate(sources: Sequence[str], *, include: Sequence[Path], nullable: bool 
             *(f"--descriptor_set_out={output}", "--include_imports", "--include_source_info"),
             *found,
         ]
-        done = subprocess.run(  # noqa: S603  # no shell; all paths are absolute, so none can be read as an option
+        if not standalone:
+            Path(folder, "library.binpb").write_bytes(library.descriptor_set())
+            command.append("--descriptor_set_in=library.binpb")
+        done = subprocess.run(  # noqa: S603  # no shell; all sources are absolute, so none can be read as an option
             command, cwd=folder, capture_output=True, encoding="utf-8", errors="backslashreplace", check=False
         )
         said = [quote(line, 1000) for line in done.stderr.splitlines()]
         if done.returncode:
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
-        return Generated(from_descriptor_set(output, nullable=nullable).files, tuple(said))
+        return Generated(from_descriptor_set(output, nullable=nullable, standalone=standalone).files, tuple(said))
 
 
-def from_descriptor_set(path: Path, sources: Sequence[str] = (), *, nullable: bool = False) -> Generated:
+def from_descriptor_set(
+    path: Path, sources: Sequence[str] = (), *, nullable: bool = False, standalone: bool = False
+) -> Generated:
     """Generate the files of a FileDescriptorSet, or only `sources` and their imports. Raises an OrbitError."""
     try:
         if not (descriptors := decode(FileSet, path.read_bytes()).file):
             raise ParseError(f"{quote(str(path))!r} describes no files")
-        return Generated(files_of(descriptors, sources, nullable=nullable), ())
+        return Generated(files_of(descriptors, sources, nullable=nullable, standalone=standalone), ())
     except OSError as error:
         raise IoError(f"cannot read {quote(str(path))!r}: {error.strerror}") from error
     except DecodeError as error:

@@ -10,20 +10,21 @@ import betterproto
 import betterproto.lib.google.protobuf as pb
 from betterproto.casing import sanitize_name
 
-from orbit_lite._generator import names
+from orbit_lite._generator import library, names
 from orbit_lite.codec import Message, decode, encode
-from orbit_lite.codec.declarations import declared, get, is_map_entry
+from orbit_lite.codec.declarations import Rules, declared, extensions_of, get, is_map_entry, option, rules_of
 from orbit_lite.codec.descriptors import WELL_KNOWN, DescriptorError, DescriptorPool, FileSet
+from orbit_lite.codec.wire import MAX_FIELD_NUMBER
 from orbit_lite.errors import quote
 
 #: Types whose classes come with the library. The other types of google.protobuf are generated.
 PROVIDED = frozenset({*WELL_KNOWN, "google.protobuf.NullValue"})
-EDITION_PROTO2, EDITION_2023 = 998, 1000
+EDITION_PROTO2, EDITION_2023, EDITION_2024 = 998, 1000, 1001
 
 #: The lists in a descriptor, with their field numbers, of which the path of a comment consists.
 _CHILDREN: dict[type, dict[str, int]] = {
-    pb.FileDescriptorProto: {"message_type": 4, "enum_type": 5, "service": 6},
-    pb.DescriptorProto: {"field": 2, "nested_type": 3, "enum_type": 4},
+    pb.FileDescriptorProto: {"message_type": 4, "enum_type": 5, "service": 6, "extension": 7},
+    pb.DescriptorProto: {"field": 2, "nested_type": 3, "enum_type": 4, "extension": 6},
     pb.EnumDescriptorProto: {"value": 2},
     pb.ServiceDescriptorProto: {"method": 2},
 }
@@ -47,12 +48,24 @@ class _File(Message):
     source_code_info: _SourceCodeInfo | None = betterproto.message_field(9, optional=True)
 
 
+@dataclass(eq=False, repr=False)
+class _Imports(Message):
+    """The imports of a FileDescriptorProto. betterproto's class lacks the `import option` of edition 2024."""
+
+    dependency: list[str] = betterproto.string_field(3)
+    option_dependency: list[str] = betterproto.string_field(15)
+
+
 @dataclass
 class Package:
     """A protobuf package, which becomes one module.
 
-    declarations: descriptors by full name. classes: Python names by full name; a service's end in .Stub and .Base.
-    children: the names of its subpackages, which become attributes of the module.
+    Attributes:
+        declarations: descriptors by full name.
+        classes: Python names by full name. A service has two entries, whose keys end in .Stub and .Base.
+        extensions: Python names by full name.
+        of_library: the keys of `declarations` and `classes` whose classes are taken from orbit_proto.
+        children: the names of its subpackages, which become attributes of the module.
     """
 
     name: str
@@ -60,36 +73,45 @@ class Package:
     files: list[str] = field(default_factory=list)
     declarations: dict[str, Any] = field(default_factory=dict)
     classes: dict[str, str] = field(default_factory=dict)
+    extensions: dict[str, str] = field(default_factory=dict)
+    of_library: set[str] = field(default_factory=set)
     children: set[str] = field(default_factory=set)
 
 
 class Schema:
     """The packages of some serialized FileDescriptorProtos. Raises DecodeError and DescriptorError.
 
-    sources: the files to take, with all that they import; none for all files.
-    nullable: the classes read None for an unset field with presence.
+    Args:
+        sources: the files to take, with all that they import; none for all files.
+        nullable: the classes read None for an unset field with presence.
+        standalone: no class is taken from orbit_proto. This is how orbit_proto itself is generated.
     """
 
-    def __init__(self, files: Sequence[bytes], sources: Sequence[str], *, nullable: bool = False) -> None:
+    def __init__(
+        self, files: Sequence[bytes], sources: Sequence[str], *, nullable: bool = False, standalone: bool = False
+    ) -> None:
         self.nullable = nullable
         self.pool = DescriptorPool()
         self.packages: dict[str, Package] = {}
         self.comments: dict[str, str] = {}
+        self.extension_rules: dict[str, Rules] = {}  # those of the file that declares the extension
+        self._imports: dict[str, list[str]] = {}
         self._files = dict(map(self._read, files))
         if unknown := [name for name in sources if name not in self._files]:
             raise DescriptorError(f"the descriptor set has no file {quote(unknown[0])!r}")
         wanted = list(sources or self._files)
         for name in wanted:
-            wanted += [other for other in self._files[name].dependency if other in self._files and other not in wanted]
+            wanted += [other for other in self._imports[name] if other in self._files and other not in wanted]
         self.descriptor_set = encode(FileSet([file.serialized for file in self.pool.files if file.name in wanted]))
         # Many files import descriptor.proto, but only to declare options.
-        spare = {other for name in wanted for other in self._files[name].dependency}
+        spare = {other for name in wanted for other in self._imports[name]}
         spare |= {symbol.file.name for symbol in map(self.pool.find, PROVIDED) if symbol}
         needed = [name for name in wanted if self._files[name].package != "google.protobuf" or name not in spare]
         for name in needed:
             needed += [other for other in set(self._files_used_by(name)) if other not in needed]
+        of_library = set() if standalone else self._files_of_library(needed)
         for name in sorted(set(needed)):
-            self._add(name, self._files[name])
+            self._add(name, self._files[name], is_of_library=name in of_library)
         for package in self.packages.values():
             self._name_classes(package)
 
@@ -101,31 +123,64 @@ class Schema:
         comments = {tuple(one.path): one.leading_comments for one in locations if one.leading_comments}
         for path, name in _paths(file, (), file.package):
             self.comments[name] = comments.get(path, b"").decode(errors="replace")
+        imports = decode(_Imports, serialized)
+        self._imports[file.name] = imports.dependency + imports.option_dependency
         return file.name, file
 
+    def _files_of_library(self, needed: Sequence[str]) -> set[str]:
+        """Return the files whose classes the library has. Such a class cannot hold a class that is generated here."""
+        found = {name for name in needed if library.covers(self.pool, self._files[name])}
+        while altered := {name for name in found if not found.issuperset(self._files_used_by(name))}:
+            found -= altered
+        return found
+
+    def _declared_by(self, file: str) -> Iterator[tuple[str, Any]]:
+        """Yield the full name and the descriptor of a file's messages, enums, services, methods and extensions."""
+        yield from declared(self._files[file])
+        for name, extension in extensions_of(self._files[file]):
+            extended = self.pool.find(self.pool.resolve(name, extension.extendee))
+            if extended and not isinstance(extended.descriptor, pb.DescriptorProto):
+                raise DescriptorError(f"{name} extends {quote(extension.extendee)}, which is not a message")
+            if extended and option(extended.descriptor, "message_set_wire_format", False):
+                continue  # a MessageSet has another wire format for its extensions
+            if not 1 <= extension.number <= MAX_FIELD_NUMBER:
+                raise DescriptorError(f"{name}: {extension.number} is not a field number")
+            yield name, extension
+
     def _files_used_by(self, file: str) -> Iterator[str]:
-        for name, item in declared(self._files[file]):
+        for name, item in self._declared_by(file):
             used = []
             if isinstance(item, pb.DescriptorProto):
                 used = [get(one, "type_name", "") for one in item.field]
             elif isinstance(item, pb.MethodDescriptorProto):
                 used = [item.input_type, item.output_type]
+            elif isinstance(item, pb.FieldDescriptorProto):
+                used = [get(item, "type_name", "")]
+                if not is_in_betterproto(self.pool.resolve(name, item.extendee)):
+                    used.append(item.extendee or ".")
             for type_name in sorted({self.pool.resolve(name, one) for one in used if one} - PROVIDED):
                 if (symbol := self.pool.find(type_name)) is None:
                     advice = "make the descriptor set with --include_imports"
                     raise DescriptorError(f"{name} needs {quote(type_name)}, which no file declares; {advice}")
                 yield symbol.file.name
 
-    def _add(self, name: str, file: pb.FileDescriptorProto) -> None:
-        if file.syntax not in ("", "proto2", "proto3") and file.edition != EDITION_2023:
-            raise DescriptorError(f"{quote(name)}: only proto2, proto3 and edition 2023 can be generated")
+    def _add(self, name: str, file: pb.FileDescriptorProto, *, is_of_library: bool) -> None:
+        if file.syntax not in ("", "proto2", "proto3") and file.edition not in (EDITION_2023, EDITION_2024):
+            raise DescriptorError(f"{quote(name)}: only proto2, proto3 and the editions 2023 and 2024 can be generated")
         path = tuple(sanitize_name(part) for part in file.package.split(".") if part)
         package = self.packages.setdefault(file.package, Package(file.package, path))
         package.files.append(name)
-        for full_name, item in declared(file):
+        for full_name, item in self._declared_by(name):
             is_entry = isinstance(item, pb.DescriptorProto) and is_map_entry(item)
-            if not is_entry and not isinstance(item, pb.MethodDescriptorProto):
-                package.declarations[full_name] = item
+            if is_entry or isinstance(item, pb.MethodDescriptorProto):
+                continue
+            if full_name in package.declarations:  # the pool does not know extensions
+                raise DescriptorError(f"{full_name} is declared twice")
+            package.declarations[full_name] = item
+            if isinstance(item, pb.FieldDescriptorProto):
+                self.extension_rules[full_name] = rules_of(file)
+            if is_of_library:
+                package.of_library.update(_classes_of(full_name, item), [full_name])
 
     def _name_classes(self, package: Package) -> None:
         scope, depth = f"{package.name}." if package.name else "", len(package.path)
@@ -135,11 +190,27 @@ class Schema:
                     raise DescriptorError(f"the packages {package.name} and {other.name} would be the same module")
                 package.children.add(other.path[depth])
         wanted: dict[str, str] = {}
+        extensions = []
         for full_name, item in package.declarations.items():
             name = full_name.removeprefix(scope)
-            parts = (f"{name}.Stub", f"{name}.Base") if isinstance(item, pb.ServiceDescriptorProto) else (name,)
-            wanted |= {part: names.of_class(part) for part in parts}
+            if isinstance(item, pb.FieldDescriptorProto):
+                extensions.append(name)
+            else:
+                wanted |= {part: names.of_class(part) for part in _classes_of(name, item)}
         package.classes = {scope + name: cls for name, cls in names.distinct(wanted, package.children).items()}
+        taken = {*package.children, *package.classes.values()}
+        package.extensions = {scope + name: chosen for name, chosen in names.of_extensions(extensions, taken).items()}
+
+
+def is_in_betterproto(full_name: str) -> bool:
+    """Return whether betterproto has the class of an extended message, as for the options in descriptor.proto."""
+    package, _, name = full_name.rpartition(".")
+    return package == "google.protobuf" and hasattr(pb, name)
+
+
+def _classes_of(name: str, item: Any) -> tuple[str, ...]:
+    """Return the names under which `Package.classes` has a message, enum or service."""
+    return (f"{name}.Stub", f"{name}.Base") if isinstance(item, pb.ServiceDescriptorProto) else (name,)
 
 
 def _paths(descriptor: Any, path: tuple[int, ...], scope: str) -> Iterator[tuple[tuple[int, ...], str]]:

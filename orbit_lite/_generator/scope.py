@@ -20,21 +20,22 @@ class Scope:
         self.schema = schema
         self.package = package
         self.imports: dict[str, str] = {}  # statement without `as` → alias
+        self.executed: set[str] = set()  # the statements that run; only type checkers need the others
 
     @property
     def runtime(self) -> str:
         """The name of `orbit_lite.codec.generated`."""
         return self._imported("import orbit_lite.codec.generated", "orbit")
 
-    def module(self, path: str) -> str:
-        """Return the name of an installed module."""
-        return self._imported(f"import {path}", path.rpartition(".")[2])
+    def module(self, path: str, *, for_checkers: bool = False) -> str:
+        """Return the name of an installed module. for_checkers: the name is never evaluated."""
+        return self._imported(f"import {path}", path.rpartition(".")[2], for_checkers=for_checkers)
 
     def builtin(self, name: str, attributes: Container[str]) -> str:
         """Return the name of a builtin within a class that has these attributes."""
         return f"{self.module('builtins')}.{name}" if name in attributes or name in self.package.children else name
 
-    def type(self, full_name: str) -> str:
+    def type(self, full_name: str, *, for_checkers: bool = False) -> str:
         """Return the name of a message's or an enum's class. It may be evaluated only after the import."""
         if full_name in PROVIDED:
             module = "orbit_lite.codec.well_known" if self.schema.nullable else "orbit_lite.codec.well_known.default"
@@ -47,10 +48,14 @@ class Scope:
         *parent, last = home.path or (cls,)  # no relative import gives the topmost package itself
         shared = sum(itertools.takewhile(bool, map(str.__eq__, parent, self.package.path)))
         origin = "." * (len(self.package.path) - shared + 1) + ".".join(parent[shared:])
-        alias = self._imported(f"from {origin} import {last}", "_".join(("in", *parent, last)))
+        alias = self._imported(
+            f"from {origin} import {last}", "_".join(("in", *parent, last)), for_checkers=for_checkers
+        )
         return f"{alias}.{cls}" if home.path else alias
 
-    def _imported(self, statement: str, name: str) -> str:
+    def _imported(self, statement: str, name: str, *, for_checkers: bool = False) -> str:
+        if not for_checkers:
+            self.executed.add(statement)
         if statement not in self.imports:
             alias = f"_{name}"
             while alias in self.imports.values() or alias in self.package.children:

@@ -10,6 +10,7 @@ import betterproto
 from orbit_lite.codec.compile import codec_of
 from orbit_lite.codec.errors import CodecLimits, DecodeError, EncodeError
 from orbit_lite.codec.faults import WRITE_ERRORS, culprit, explain
+from orbit_lite.codec.plan import names_apart
 from orbit_lite.codec.wire import Fault, NotedBuffer
 
 __all__ = ["decode", "decode_into", "decoder_of", "encode", "encoder_of"]
@@ -57,7 +58,8 @@ def encoder_of(cls: type[M]) -> Callable[[object], bytes]:
         if type(message) is not cls:
             if isinstance(message, cls):
                 return encode(message)
-            raise EncodeError(cls.__name__, f"message must be {cls.__name__}, not {type(message).__name__}")
+            expected, found = names_apart(cls, type(message))
+            raise EncodeError(cls.__name__, f"message must be {expected}, not {found}")
         try:
             return write(message)
         except (*WRITE_ERRORS, RecursionError) as error:

@@ -169,6 +169,17 @@ def declared(file: pb.FileDescriptorProto) -> Iterator[tuple[str, Any]]:
             yield _full_name(f"{name}.", method), method
 
 
+def extensions_of(file: pb.FileDescriptorProto) -> Iterator[tuple[str, pb.FieldDescriptorProto]]:
+    """Yield (full name, descriptor) for each extension that the file declares. Raises DescriptorError."""
+    messages = [(name, item) for name, item in declared(file) if isinstance(item, pb.DescriptorProto)]
+    for scope, descriptor in [(get(file, "package", ""), file), *messages]:
+        for field in get(descriptor, "extension", ()):
+            name = _full_name(f"{scope}." if scope else "", field)
+            if int(get(field, "type", 0)) not in _KINDS:
+                raise DescriptorError(f"{name}: no such type")
+            yield name, field
+
+
 def _declared_in(scope: str, message: pb.DescriptorProto, depth: int) -> Iterator[tuple[str, Any]]:
     if depth > _MAX_NESTING:
         raise DescriptorError(f"{scope} messages are declared more than {_MAX_NESTING} levels inside each other")

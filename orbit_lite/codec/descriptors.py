@@ -325,18 +325,25 @@ class DescriptorPool:
 
 def described(pool: DescriptorPool, message: str, field: pb.FieldDescriptorProto) -> tuple[DescribedField, str]:
     """Return the metadata of a message's field, and the full name of the message or enum that its values are."""
-    owner, name = pool.symbol(message), get(field, "name", "")
-    rules = owner.rules.of(features_of(field))
-    kind, map_types, group = kind_of(field).replace("group", "message"), None, None
-    proto3_optional = get(field, "proto3_optional", False)
-    if "oneof_index" in given(field) and not proto3_optional:
+    owner, group = pool.symbol(message), None
+    if "oneof_index" in given(field) and not get(field, "proto3_optional", False):
         group = owner.descriptor.oneof_decl[field.oneof_index].name
-    type_name = pool.resolve(message, get(field, "type_name", ""))
+    return described_in(pool, message, owner.rules, field, group)
+
+
+def described_in(
+    pool: DescriptorPool, scope: str, file_rules: Rules, field: pb.FieldDescriptorProto, group: str | None = None
+) -> tuple[DescribedField, str]:
+    """Return what `described` does, for a field or an extension in a message or package. group: the field's oneof."""
+    name, rules = get(field, "name", ""), file_rules.of(features_of(field))
+    kind, map_types = kind_of(field).replace("group", "message"), None
+    proto3_optional = get(field, "proto3_optional", False)
+    type_name = pool.resolve(scope, get(field, "type_name", ""))
     entry = getattr(pool.find(type_name), "descriptor", None)
     if kind == "message" and is_repeated(field) and isinstance(entry, pb.DescriptorProto) and is_map_entry(entry):
         key, value = get(entry, "field", ())
         kind, map_types = "map", (kind_of(key), kind_of(value))
-        type_name = pool.resolve(message, get(value, "type_name", ""))
+        type_name = pool.resolve(scope, get(value, "type_name", ""))
     kinds = map_types or (kind,)
     enum = pool.find(type_name) if "enum" in kinds else None
     single = group is None and not is_repeated(field)
@@ -350,7 +357,7 @@ def described(pool: DescriptorPool, message: str, field: pb.FieldDescriptorProto
         proto_name=name,
         json_name=get(field, "json_name", "") or json_name(name),
         required=is_required(field),
-        delimited=kind == "message" and is_group(owner.rules, field),
+        delimited=kind == "message" and is_group(file_rules, field),
         closed=enum is not None and enum.rules.of(features_of(enum.descriptor)).closed,
         utf8=rules.utf8 or "string" not in kinds,
     )

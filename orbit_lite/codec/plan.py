@@ -217,7 +217,8 @@ def converted(value: Any, cls: type[betterproto.Message]) -> Any:
     different ways; its message is then copied, without its sub-messages.
     """
     if not isinstance(value, cls):
-        raise TypeError(f"expected {cls.__name__}, found {type(value).__name__}")
+        expected, found = names_apart(cls, type(value))
+        raise TypeError(f"expected {expected}, found {found}")
     plan = plan_of(cls)
     if cls in type(value).__mro__ and plan_of(type(value)).lean == plan.lean:
         return value
@@ -234,6 +235,13 @@ def converted(value: Any, cls: type[betterproto.Message]) -> Any:
     else:
         state["_serialized_on_wire"] = given["_serialized_on_wire"]
     return message
+
+
+def names_apart(first: type, second: type) -> tuple[str, str]:
+    """Return the names of two classes for an error, with their modules if the names are the same."""
+    if first.__name__ != second.__name__:
+        return first.__name__, second.__name__
+    return f"{first.__module__}.{first.__qualname__}", f"{second.__module__}.{second.__qualname__}"
 
 
 def _plan(cls: type[betterproto.Message]) -> MessagePlan:

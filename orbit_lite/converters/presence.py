@@ -9,7 +9,7 @@ The rules of presence:
 - a sub-message is absent when it is PLACEHOLDER, None, or stored by an attribute read: an empty one that was never
   received, built here, given an argument or assigned to;
 - a Timestamp is absent when it is PLACEHOLDER or None;
-- only one member of a oneof may differ from PLACEHOLDER;
+- only one member of a oneof may differ from PLACEHOLDER and None;
 - scalars without `optional` have no presence in proto3: zero is a value like any other.
 
 Readers raise ConversionError with the field's name; the converter of the enclosing message puts its own name before it.
@@ -99,7 +99,7 @@ def is_present(message: betterproto.Message, name: str) -> bool:
     """Return whether the field is present, by the rules above. The message does not change."""
     value = fields(message)[name]
     if _oneof_of(type(message))[name] is not None:
-        return value is not _PLACEHOLDER
+        return value is not _PLACEHOLDER and value is not None
     return not _is_absent(value)
 
 
@@ -287,7 +287,7 @@ def each(state: Fields, name: str, convert: Callable[[Any], _T]) -> tuple[_T, ..
 
 def one_of(state: Fields, group: str, members: Mapping[str, Callable[[Any], _T]]) -> _T:
     """Return the member of a oneof that is set, converted. Raises ConversionError unless exactly one is."""
-    chosen = [name for name in members if state[name] is not _PLACEHOLDER]
+    chosen = [name for name in members if state[name] is not _PLACEHOLDER and state[name] is not None]
     if len(chosen) != 1:
         names = ", ".join(chosen or members)
         problem = f"contradictory: {names} are all set" if chosen else f"missing: one of {names}"

@@ -113,12 +113,25 @@ def fill(message, draw, depth):
 
 
 @pytest.fixture(scope="session")
-def make(tmp_path_factory):
+def install(tmp_path_factory):
+    """Return a function from generated files, and Google's pool of their descriptors, to their package."""
+    root, numbers = tmp_path_factory.mktemp("generated"), itertools.count()
+
+    def install(files, pool=None):
+        return Made(root / f"made{next(numbers)}", files, pool)
+
+    sys.path.insert(0, str(root))
+    yield install
+    sys.path.remove(str(root))
+
+
+@pytest.fixture(scope="session")
+def make(tmp_path_factory, install):
     """Return a function from the texts of 0.proto, 1.proto … to their package, or to None if Google refuses them."""
     compiler = pytest.importorskip("grpc_tools.protoc", reason="the extra `generate` is not installed")
     from google.protobuf import descriptor_pb2, descriptor_pool
 
-    root, numbers = tmp_path_factory.mktemp("generated"), itertools.count()
+    root = tmp_path_factory.mktemp("protos")
     included = importlib.resources.files("grpc_tools") / "_proto"
 
     def make(*texts, nullable=False):
@@ -135,11 +148,9 @@ def make(tmp_path_factory):
         except TypeError:  # it is stricter than protoc
             return None
         files = protoc.from_descriptor_set(root / "set", nullable=nullable).files
-        return Made(root / f"made{next(numbers)}", files, pool)
+        return install(files, pool)
 
-    sys.path.insert(0, str(root))
-    yield make
-    sys.path.remove(str(root))
+    return make
 
 
 @pytest.fixture(scope="session", params=[False, True], ids=["default", "unset-none"])

@@ -27,6 +27,8 @@ LABELS = {
     'syntax = "proto2";': ["optional", "repeated"],
     'syntax = "proto3";': ["", "optional", "repeated"],
     'edition = "2023";': ["", "repeated"],
+    'edition = "2024"; option features.enforce_naming_style = STYLE_LEGACY;'
+    "option features.default_symbol_visibility = EXPORT_ALL;": ["", "repeated"],
     'edition = "2023"; option features.message_encoding = DELIMITED;': ["", "repeated"],
 }
 PACKAGES = ["", "p", "p.list", "p.annotations", "p.in", "p.q_r", "p.q.r", "Upper.p"]
@@ -84,6 +86,7 @@ def test_names_that_clash_stay_apart(awkward):
     assert to_json(order) == {"item": {"self": "tea"}, "other": {"id": "7"}, "imageURL": "a", "imageUrl": "b"}
     assert {"parse_", "load", "from_", "datetime"} < {field.name for field in dataclasses.fields(order)}
     assert [getattr(module.None_, name) for name in module.None_.__members__] == list(range(1, 9))
+    assert repr(module.list_) == "<extension awkward.in.list of awkward.in.Metadata>"
     assert module.Order.__doc__.strip() == 'Quotes """ and a \\backslash"'
     for seed in range(3):
         awkward.compare("awkward.in.Order", seed)

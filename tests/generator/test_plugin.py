@@ -62,6 +62,24 @@ def test_protoc_with_the_plugin_writes_what_the_command_writes(tmp_path):
     assert protoc.read_tree(tmp_path) == protoc.generate(["features.proto"], include=[CODEC], nullable=True).files
 
 
+@pytest.mark.slow
+def test_the_plugin_takes_edition_2024_and_the_files_of_the_library(tmp_path):
+    pytest.importorskip("grpc_tools")
+    (tmp_path / "a.proto").write_text(
+        'edition = "2024"; import "orbit/shared/node.proto"; import option "google/protobuf/cpp_features.proto";'
+        "message A { orbit.shared.NodeIdProto node = 1; string text = 2 [features.(pb.cpp).string_type = STRING]; }",
+        encoding="utf-8",
+    )
+    (out := tmp_path / "out").mkdir()
+    options = f"--plugin={Path(sys.executable).with_name('protoc-gen-orbit-lite')}", f"--orbit-lite_out={out}"
+    include = f"-I{tmp_path}", f"-I{Path(__file__).parents[2] / 'schema'}"
+    subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *include, *options, "a.proto"], check=True)
+    by_plugin, by_command = protoc.read_tree(out), protoc.generate(["a.proto"], include=[tmp_path]).files
+    assert by_plugin.keys() == by_command.keys()
+    for module in (Path("__init__.py"), Path("orbit/shared/__init__.py")):
+        assert by_plugin[module] == by_command[module]
+
+
 def test_fields_of_proto2_that_share_a_json_name_use_their_own(tmp_path, monkeypatch):
     fields = [{"name": name, "number": at, "type": "TYPE_INT32"} for at, name in enumerate(("a_b", "aB"), 1)]
     file = from_json(pb.FileDescriptorProto, {"name": "a.proto", "messageType": [{"name": "M", "field": fields}]})
@@ -74,6 +92,11 @@ def with_field(**field):
     return {"messageType": [{"name": "M", "field": [{"name": "f", "number": 1, **field}]}]}
 
 
+def with_extension(**field):
+    extension = {"name": "e", "number": 1, "type": "TYPE_INT32", "extendee": ".M", **field}
+    return {"messageType": [{"name": "M"}], "extension": [extension]}
+
+
 @pytest.mark.parametrize(
     ("file", "cause"),
     [
@@ -82,7 +105,12 @@ def with_field(**field):
         (with_field(type="TYPE_INT32", name="a b"), "'a b' is not a valid name"),
         ({"package": "../up"}, "is not a package name"),
         ({"enumType": [{"name": "E"}]}, "E has no values"),
-        ({"syntax": "editions", "edition": 1001}, "a.proto: only proto2, proto3 and edition 2023"),
+        ({"syntax": "editions", "edition": 1002}, "a.proto: only proto2, proto3 and the editions 2023 and 2024"),
+        (with_extension(name="a = 1; b"), "is not a valid name"),
+        (with_extension(number=0), "e: 0 is not a field number"),
+        (with_extension(type=99), "e: no such type"),
+        (with_extension(extendee=".Other"), "e needs Other, .* --include_imports"),
+        (with_extension(name="M"), "M is declared twice"),
     ],
 )
 def test_what_cannot_be_generated_is_refused_with_its_cause(tmp_path, file, cause):

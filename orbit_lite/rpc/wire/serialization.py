@@ -15,6 +15,7 @@ import betterproto
 from grpclib.exceptions import GRPCError
 
 from orbit_lite import codec
+from orbit_lite.codec.plan import names_apart
 from orbit_lite.errors import SerializationError
 
 __all__ = ["decoder", "encode", "encoder"]
@@ -56,11 +57,11 @@ def encoder(message_type: type | Coded) -> Callable[[object], bytes]:
         return codec.encoder_of(message_type)
     if message_type is bytes:
         return _same_bytes
-    wrong = f"message must be {message_type.__name__}, not "
 
     def serialize(message: object) -> bytes:
         if not isinstance(message, message_type):
-            raise SerializationError(wrong + type(message).__name__)
+            expected, found = names_apart(message_type, type(message))
+            raise SerializationError(f"message must be {expected}, not {found}")
         try:
             data: bytes = message.SerializeToString()  # type: ignore[attr-defined]  # a missing method is caught below
         except Exception as error:  # a foreign class may raise anything

@@ -1,0 +1,68 @@
+"""The library's own .proto files, which a user's schema may import. Their classes are in the package orbit_proto."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cache
+from importlib import resources
+from typing import Any
+
+import betterproto
+import betterproto.lib.google.protobuf as pb
+
+from orbit_lite.codec import Message, decode, encode
+from orbit_lite.codec.declarations import declared, extensions_of, is_repeated
+from orbit_lite.codec.descriptors import DescriptorPool, FileSet, described
+
+PACKAGE = "orbit_proto"
+
+
+@dataclass(eq=False, repr=False)
+class _NamedFile(Message):
+    """The name of a FileDescriptorProto."""
+
+    name: str = betterproto.string_field(1)
+
+
+@cache
+def descriptor_set() -> bytes:
+    """Return the files below `orbit/` as a FileDescriptorSet.
+
+    The other files of orbit_proto are parts of other projects' schemas, and must not stand in for the originals.
+    """
+    files = decode(FileSet, resources.files(PACKAGE).joinpath("descriptors.binpb").read_bytes()).file
+    return encode(FileSet([file for file in files if decode(_NamedFile, file).name.startswith("orbit/")]))
+
+
+@cache
+def _pool() -> DescriptorPool:
+    pool = DescriptorPool()
+    pool.add_set(descriptor_set())
+    return pool
+
+
+def covers(pool: DescriptorPool, file: pb.FileDescriptorProto) -> bool:
+    """Return whether the library declares everything that a file of the pool declares, and in the same way.
+
+    That holds for a copy from an earlier release or from Orbit-RS, but not for a copy with an added field.
+    """
+    if not file.package.startswith("orbit.") or any(extensions_of(file)):
+        return False
+    for full_name, item in declared(file):
+        ours = _pool().find(full_name)
+        if ours is None or ours.file.package != file.package or type(ours.descriptor) is not type(item):
+            return False
+        if not _parts_of(pool, full_name, item) <= _parts_of(_pool(), full_name, ours.descriptor):
+            return False
+    return True
+
+
+def _parts_of(pool: DescriptorPool, full_name: str, item: Any) -> set[object]:
+    """Return the fields of a message, the values of an enum, or the methods of a service."""
+    if isinstance(item, pb.DescriptorProto):
+        return {(described(pool, full_name, field), is_repeated(field)) for field in item.field}
+    if isinstance(item, pb.EnumDescriptorProto):
+        return {(value.name, value.number) for value in item.value}
+    if isinstance(item, pb.ServiceDescriptorProto):
+        return set(pool.service(full_name).methods)
+    return set()

@@ -1,0 +1,130 @@
+"""Find the options of a generated class. Custom options are extensions of the message that `options_of` returns.
+
+    rules = validate.field.get(options_of(Order, "number"))
+
+Generated modules contain no options. The first request reads them from the descriptors.binpb of the generated package.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cache
+from pathlib import PurePath
+from typing import Any, overload
+
+import betterproto
+import betterproto.lib.google.protobuf as pb
+
+from orbit_lite.codec.binary import decode, encode
+from orbit_lite.codec.declarations import DescriptorError, SymbolNotFound, get
+from orbit_lite.codec.descriptors import DescriptorPool
+from orbit_lite.codec.generated import ServiceBase
+from orbit_lite.codec.plan import plan_of
+from orbit_lite.errors import quote
+
+__all__ = ["options_of"]
+
+#: The class of a descriptor → the class of its options.
+_OPTIONS: Mapping[type, type[betterproto.Message]] = {
+    pb.DescriptorProto: pb.MessageOptions,
+    pb.FieldDescriptorProto: pb.FieldOptions,
+    pb.EnumDescriptorProto: pb.EnumOptions,
+    pb.EnumValueDescriptorProto: pb.EnumValueOptions,
+    pb.ServiceDescriptorProto: pb.ServiceOptions,
+    pb.MethodDescriptorProto: pb.MethodOptions,
+}
+
+
+@overload
+def options_of(cls: type[betterproto.Message]) -> pb.MessageOptions: ...
+@overload
+def options_of(cls: type[betterproto.Message], name: str) -> pb.FieldOptions: ...
+@overload
+def options_of(cls: type[int]) -> pb.EnumOptions: ...
+@overload
+def options_of(cls: type[int], name: str) -> pb.EnumValueOptions: ...
+@overload
+def options_of(cls: type[ServiceBase]) -> pb.ServiceOptions: ...
+@overload
+def options_of(cls: type[ServiceBase], name: str) -> pb.MethodOptions: ...
+def options_of(cls: type[Any], name: str | None = None) -> betterproto.Message:
+    """Return a copy of the options of a message, enum or service, or of one of its fields, values or methods.
+
+    Args:
+        cls: a generated message, enum or base class of a service, or a subclass of one.
+        name: the field, value or method, by its name in Python or else in the .proto file.
+
+    Raises:
+        TypeError: `cls` is no such class.
+        SymbolNotFound: the class has no such name, or descriptors.binpb does not describe the class.
+        DescriptorError: the generated package has no descriptors.binpb.
+    """
+    generated = _generated_base_of(cls)
+    descriptor = _pool_of(generated.__module__).symbol(_full_name_of(generated)).descriptor
+    if name is not None:
+        descriptor = _part_of(generated, descriptor, name)
+    options = get(descriptor, "options", None)
+    return decode(_OPTIONS[type(descriptor)], b"" if options is None else encode(options))
+
+
+def _generated_base_of(cls: type[Any]) -> type[Any]:
+    """Return the class itself, or its base that the generator wrote. Raises TypeError."""
+    for base in getattr(cls, "__mro__", ()):
+        if "_full_name" in vars(base) or ServiceBase in base.__bases__:
+            return base  # type: ignore[no-any-return]  # a class
+    wanted = "the class of a message, an enum or a service's Base that `orbit-lite generate` has written"
+    raise TypeError(f"options_of takes {wanted}, and got {quote(repr(cls))}")
+
+
+def _full_name_of(generated: type[Any]) -> str:
+    if not issubclass(generated, ServiceBase):
+        return str(generated._full_name)
+    for path in _routes_of(generated):
+        return path.split("/")[1]
+    raise SymbolNotFound(f"{generated.__name__} has no methods, so it does not know the name of its service")
+
+
+def _routes_of(service: Any) -> Mapping[str, Any]:
+    routes: Mapping[str, Any] = service().__mapping__()
+    return routes
+
+
+def _part_of(generated: Any, descriptor: Any, name: str) -> Any:
+    """Return the descriptor of a field, a value or a method. Raises SymbolNotFound."""
+    if isinstance(descriptor, pb.DescriptorProto):
+        kind = "field"
+        proto_names = {field.name: field.proto_name for field in plan_of(generated).fields}
+    elif isinstance(descriptor, pb.EnumDescriptorProto):
+        kind = "value"
+        proto_names = generated._proto_names
+    else:
+        kind = "method"
+        proto_names = {
+            handler.func.__name__.removeprefix("__rpc_"): path.rpartition("/")[2]
+            for path, handler in _routes_of(generated).items()
+        }
+    for part in get(descriptor, kind, ()):
+        if get(part, "name", "") == proto_names.get(name, name):
+            return part
+    raise SymbolNotFound(f"{generated.__name__} has no {kind} {quote(name)!r}")
+
+
+@cache
+def _pool_of(module_name: str) -> DescriptorPool:
+    """Return the descriptors at the root of a generated module's package. Raises DescriptorError."""
+    module: Any = sys.modules[module_name]
+    # The root is the module, a package around it, or the folder on `sys.path`. A loader also reads from a zip file.
+    for folder in PurePath(module.__file__).parents[: module_name.count(".") + 2]:
+        with suppress(OSError):
+            return _pool_from(module.__loader__.get_data(str(folder / "descriptors.binpb")))
+    raise DescriptorError(f"the package of {module_name} has no descriptors.binpb; ship that file with its modules")
+
+
+@cache
+def _pool_from(descriptor_set: bytes) -> DescriptorPool:
+    """Return a pool that all modules of one package share."""
+    pool = DescriptorPool()
+    pool.add_set(descriptor_set)
+    return pool
