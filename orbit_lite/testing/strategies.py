@@ -189,7 +189,10 @@ def json_texts() -> SearchStrategy[str]:
 
 
 def invocation_requests() -> SearchStrategy[model.InvocationRequest]:
-    """Draw requests with a JSON array of arguments, raw or wrapped as Orbit-RS does it."""
+    """Draw requests with a JSON array of arguments, raw or wrapped as Orbit-RS does it.
+
+    `transaction`, `call_id` and `attempt` keep their defaults, because Orbit-RS's message has no place for them.
+    """
     raw = st.lists(json_values(max_leaves=4), max_size=3)
     arguments = (raw | raw.map(_wrapped)).map(lambda values: dump_json("", values))
     return st.builds(
@@ -335,7 +338,7 @@ def members() -> SearchStrategy[raft.Member]:
 def configurations() -> SearchStrategy[raft.Configuration]:
     """Draw clusters of up to four nodes. They may lack voters, as a node sees them before it joins."""
     nodes = st.lists(members(), max_size=4, unique_by=lambda member: member.node_id).map(tuple)
-    return st.builds(raft.Configuration, _phrases, nodes)
+    return st.builds(raft.Configuration, _phrases, nodes, _phrases)
 
 
 def snapshot_metas() -> SearchStrategy[raft.SnapshotMeta]:

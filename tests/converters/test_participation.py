@@ -16,7 +16,17 @@ from orbit_lite.converters.participation import (
     TransactedResultConverter,
 )
 from orbit_lite.errors import ConversionError
-from orbit_lite.model import Change, Held, InvocationRequest, Outcome, Tentative, Trail, TransactionContext, Wait
+from orbit_lite.model import (
+    Attempt,
+    Change,
+    Held,
+    InvocationRequest,
+    Outcome,
+    Tentative,
+    Trail,
+    TransactionContext,
+    Wait,
+)
 from orbit_lite.model._rows import IndexKey, SpaceChange
 from orbit_lite.testing import strategies
 from orbit_proto.orbit import lite
@@ -33,13 +43,21 @@ CHANGES |= st.builds(
     replace, CHANGES, spaces=st.dictionaries(TEXTS, SPACES, max_size=2), index_keys=INDEX_KEYS.map(tuple)
 )
 WAITS = st.builds(Wait, ACTORS, st.floats(0, 1e10), strategies.node_ids(), NUMBERS, transaction=st.none() | CONTEXTS)
+CALLS = st.builds(
+    InvocationRequest,
+    ACTORS,
+    TEXTS.filter(bool),
+    st.just(b"[1]"),
+    transaction=CONTEXTS,
+    call_id=TEXTS,
+    attempt=st.sampled_from(Attempt),
+)
 
 
-@given(ACTORS, TEXTS.filter(bool), CONTEXTS, st.integers(0, 3))
-def test_a_call_keeps_its_transaction(actor: object, method: str, context: TransactionContext, forwards: int) -> None:
-    request = InvocationRequest(actor, method, b"[1]", transaction=context, call_id="c-1")  # type: ignore[arg-type]
-    data = codec.encode(TransactedCallConverter.to_proto(request, forwards))
-    assert TransactedCallConverter.from_proto(codec.decode(lite.TransactedCall, data)) == (request, forwards)
+@given(CALLS, st.integers(0, 3))
+def test_a_call_keeps_its_transaction(call: InvocationRequest, forwards: int) -> None:
+    data = codec.encode(TransactedCallConverter.to_proto(call, forwards))
+    assert TransactedCallConverter.from_proto(codec.decode(lite.TransactedCall, data)) == (call, forwards)
 
 
 @given(TEXTS, st.builds(Held, strategies.node_ids(), NUMBERS, st.none() | CHANGES, NUMBERS))

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import contextlib
+import dataclasses
 import json
 import subprocess
 import sys
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from random import Random
+from typing import get_args, get_type_hints
 
 import betterproto
 import pytest
 from betterproto.lib.google.protobuf import Struct
 from hypothesis import Phase, find, given, settings
 from hypothesis import strategies as st
+from hypothesis.errors import NoSuchExample
 
 from orbit_lite.converters.presence import fields, is_present
 from orbit_lite.model import (
@@ -48,6 +52,66 @@ def test_every_strategy_of_the_module_draws() -> None:
     for name in orbit.__all__:
         strategy = orbit.protos(KeyProto) if name == "protos" else getattr(orbit, name)()
         assert_draws(strategy, lambda _: True)
+
+
+#: Orbit-RS's InvocationRequestProto has no place for these fields, and drawn messages must survive that wire.
+#: tests/converters/test_participation.py varies them on the wire that has them.
+NOT_DRAWN = {(InvocationRequest, name) for name in ("transaction", "call_id", "attempt")}
+
+
+def classes_in(hint):
+    """Return the dataclasses that a type names, such as the members of a union."""
+    return {hint} if dataclasses.is_dataclass(hint) else set().union(*map(classes_in, get_args(hint)))
+
+
+def fields_of(classes):
+    return {(cls, field.name) for cls in classes for field in dataclasses.fields(cls) if field.init} - NOT_DRAWN
+
+
+def constant_fields(strategy, classes, examples=500):
+    """Return the names of the fields of these classes to which the strategy never gives two different values."""
+    constant, first = fields_of(classes), {}
+
+    def all_have_varied(value):
+        for cls, name in [place for place in constant if place[0] is type(value)]:
+            if first.setdefault((cls, name), getattr(value, name)) != getattr(value, name):
+                constant.remove((cls, name))
+        return not constant
+
+    search = settings(max_examples=examples, phases=[Phase.generate])
+    with contextlib.suppress(NoSuchExample):
+        find(strategy, all_have_varied, settings=search, random=Random(0))
+    return sorted(f"{cls.__name__}.{name}" for cls, name in constant)
+
+
+#: The dataclasses that each strategy draws, by its annotation.
+DRAWN = {
+    name: classes
+    for name in orbit.__all__
+    if (classes := classes_in(get_type_hints(getattr(orbit, name), localns={"Json": object})["return"]))
+}
+
+
+@pytest.mark.parametrize("name", DRAWN)
+def test_a_strategy_varies_every_field(name):
+    """Otherwise no round trip would notice that a converter or a stored form drops a new field."""
+    assert constant_fields(getattr(orbit, name)(), DRAWN[name]) == []
+
+
+def test_every_dataclass_within_a_drawn_value_has_a_strategy():
+    drawn = set().union(*DRAWN.values())
+    assert NodeInfo in drawn
+    for cls, name in fields_of(drawn):
+        assert classes_in(get_type_hints(cls)[name]) <= drawn, f"{cls.__name__}.{name}"
+
+
+def test_a_new_field_that_stays_at_its_default_is_found():
+    @dataclass
+    class Capabilities:
+        name: str
+        zone: str = ""
+
+    assert constant_fields(st.builds(Capabilities, st.text()), [Capabilities], examples=20) == ["Capabilities.zone"]
 
 
 @pytest.mark.parametrize("kind", KeyKind)
