@@ -8,7 +8,7 @@ class once (plan.py) and compiles two straight-line functions for it (encoder.py
 
 `orbit_lite.codec.json` converts the same messages to canonical JSON and back. `orbit_lite.codec.descriptors` builds
 message classes from descriptors. This package knows no particular message. It does no input or output, except that
-`orbit_lite.codec.options` reads the descriptors of a generated package.
+`orbit_lite.codec.extensions.options_of` reads the descriptors of a generated package.
 """
 
 from __future__ import annotations

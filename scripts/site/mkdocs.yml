@@ -151,8 +151,7 @@ nav:
           - etcd: reference/python/orbit_lite.etcd.md
           - Protobuf: reference/python/orbit_lite.codec.md
           - Protobuf as JSON: reference/python/orbit_lite.codec.json.md
-          - Protobuf extensions: reference/python/orbit_lite.codec.extensions.md
-          - Custom options: reference/python/orbit_lite.codec.options.md
+          - Extensions and options: reference/python/orbit_lite.codec.extensions.md
           - Protobuf's well-known types: reference/python/orbit_lite.codec.well_known.md
           - The same in the default style: reference/python/orbit_lite.codec.well_known.default.md
           - Protobuf descriptors: reference/python/orbit_lite.codec.descriptors.md

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from orbit_lite.codec.descriptors import DescriptorError, SymbolNotFound
-from orbit_lite.codec.options import options_of
+from orbit_lite.codec.extensions import options_of
 from orbit_proto.orbit.shared import NodeIdProto
 
 RULES = """syntax = "proto3";
@@ -42,7 +42,7 @@ service Idle {}
 """
 TYPED = """\
 from typing import assert_type
-from orbit_lite.codec.options import options_of
+from orbit_lite.codec.extensions import options_of
 from {0} import rules
 from {0}.shop.v1 import Order, ShopBase, Status
 from {1} import rules as nullable
@@ -135,8 +135,9 @@ def test_an_import_loads_nothing_for_options(made):
         "import sys\n"
         "sys.addaudithook(lambda event, what: event == 'open' and 'binpb' in str(what[0]) and print(what))\n"
         f"import {made.folder.name}.shop.v1\n"
-        "print(*(name for name in sys.modules if name.endswith(('.rules', '.extensions', 'codec.options'))))\n"
-        f"import {made.folder.name}.rules"
+        "print(*(name for name in sys.modules if name.endswith(('.rules', 'codec.extensions'))))\n"
+        f"import {made.folder.name}.rules\n"
+        "print(*(name for name in sys.modules if name.endswith('extensions._options')))"
     )
     assert run(program, made.folder.parent) == []
 
@@ -146,7 +147,7 @@ def test_options_are_read_from_a_zip_file_whose_root_is_the_output_folder(made, 
     archive = shutil.make_archive(tmp_path / "package", "zip", made.folder)
     program = (
         f"import sys; sys.path.insert(0, {archive!r}); import rules, shop.v1\n"
-        "from orbit_lite.codec.options import options_of; print(rules.table.get(options_of(shop.v1.Order)))"
+        "from orbit_lite.codec.extensions import options_of; print(rules.table.get(options_of(shop.v1.Order)))"
     )
     assert run(program, tmp_path) == ["orders"]
 

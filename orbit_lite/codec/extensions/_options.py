@@ -24,8 +24,6 @@ from orbit_lite.codec.generated import ServiceBase
 from orbit_lite.codec.plan import plan_of
 from orbit_lite.errors import quote
 
-__all__ = ["options_of"]
-
 #: The class of a descriptor → the class of its options.
 _OPTIONS: Mapping[type, type[betterproto.Message]] = {
     pb.DescriptorProto: pb.MessageOptions,
@@ -37,14 +35,15 @@ _OPTIONS: Mapping[type, type[betterproto.Message]] = {
 }
 
 
-@overload
-def options_of(cls: type[betterproto.Message]) -> pb.MessageOptions: ...
-@overload
-def options_of(cls: type[betterproto.Message], name: str) -> pb.FieldOptions: ...
+# Enums go first: mypy lets an enum of the default style pass for any class.
 @overload
 def options_of(cls: type[int]) -> pb.EnumOptions: ...
 @overload
 def options_of(cls: type[int], name: str) -> pb.EnumValueOptions: ...
+@overload
+def options_of(cls: type[betterproto.Message]) -> pb.MessageOptions: ...
+@overload
+def options_of(cls: type[betterproto.Message], name: str) -> pb.FieldOptions: ...
 @overload
 def options_of(cls: type[ServiceBase]) -> pb.ServiceOptions: ...
 @overload

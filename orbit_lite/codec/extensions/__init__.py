@@ -3,6 +3,8 @@
     gift_note.set(order, "Happy birthday")
     assert gift_note.get(order) == "Happy birthday"
 
+A custom option is an extension of the message that `options_of` returns.
+
 The value stays among the unknown fields of the message. Each extension has a holder: a message class whose only field
 is declared like the extension. Decoding the unknown fields as a holder gives the value, and leaves all other unknown
 fields in the holder. So an extension follows every rule of a field, and the codec knows nothing of extensions.
@@ -13,16 +15,20 @@ from __future__ import annotations
 import dataclasses
 from collections.abc import Callable, Iterator
 from functools import cached_property
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 import betterproto
 import betterproto.lib.google.protobuf as pb
 
+from orbit_lite import _lazy
 from orbit_lite.codec._given import list_to_keep
 from orbit_lite.codec._nullable import NullableMessage
 from orbit_lite.codec.binary import decode, encode
 from orbit_lite.codec.message import Message
 from orbit_lite.codec.plan import is_sent, plan_of, raw_state
+
+if TYPE_CHECKING:
+    from orbit_lite.codec.extensions._options import options_of as options_of
 
 __all__ = ["Extension"]
 
@@ -96,3 +102,6 @@ def _full_name_of(cls: type) -> str | None:
     if getattr(pb, cls.__name__, None) is cls:
         return f"google.protobuf.{cls.__name__}"
     return getattr(cls, "_full_name", None)
+
+
+_lazy.offer(__name__, {"orbit_lite.codec.extensions._options": "options_of"})
