@@ -15,6 +15,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from orbit_lite._runtime.internals import enter_task, leave_task, running_loop, set_running_loop
+from orbit_lite.background import is_exiting
 
 #: For each greenlet with a loop, the arguments of `_swap`: its own state while it waits, the others' while it runs.
 _put_aside: dict[object, tuple[Any, ...]] = {}
@@ -24,7 +25,7 @@ def run_loop(main: Coroutine[Any, Any, None]) -> None:
     """Do what `asyncio.run` does, in a background thread."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):
-        asyncio.run(main)
+        _run_in_thread(main)
         return
     greenlet = sys.modules["greenlet"]
     this = greenlet.getcurrent()
@@ -42,6 +43,18 @@ def run_loop(main: Coroutine[Any, Any, None]) -> None:
                     this.parent.handle_system_error(type(error), error)  # raises it in the main one
     finally:
         _swap(*_put_aside.pop(this))
+
+
+def _run_in_thread(main: Coroutine[Any, Any, None]) -> None:
+    runner = asyncio.Runner()
+    try:
+        runner.run(main)
+    finally:
+        try:
+            runner.close()
+        except RuntimeError:  # it has closed the loop, but Python 3.12 refuses it the thread that joins the executor
+            if not is_exiting():
+                raise
 
 
 class _Tracer:

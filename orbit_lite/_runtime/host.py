@@ -78,5 +78,6 @@ def resolve_if_threadless(host: str | None) -> list[str]:
 def preload_standard_library() -> None:
     """Import the modules that Python itself would import at their first use, which may come after a chroot."""
     for name in _LATE_MODULES:
-        with suppress(ImportError):  # another version of Python, or a restricted host
+        # Another version of Python or a restricted host lacks some, and executors refuse to load during `atexit`.
+        with suppress(ImportError, RuntimeError):
             import_module(name)

@@ -72,7 +72,7 @@ class ThreadListener:
             for listener in self._listeners:
                 listener.setblocking(False)
                 listener.listen(backlog)
-            self._thread = start_thread(self._accept_all, "accept")
+            self._thread = start_thread(self._accept_all, "accept", _stop=self._stop_thread)
         except BaseException:
             self._close_sockets()
             raise
@@ -87,10 +87,13 @@ class ThreadListener:
     def close(self) -> None:
         """Stop accepting. The port is free when this returns."""
         if not self._is_closed.is_set():
-            self._is_closed.set()
-            self._waker.close()
+            self._stop_thread()
             self._thread.join(_MAX_JOIN)
             self._close_sockets()
+
+    def _stop_thread(self) -> None:
+        self._is_closed.set()
+        self._waker.close()
 
     async def wait_closed(self) -> None:
         """Wait until each accepted connection has its protocol, or is closed."""

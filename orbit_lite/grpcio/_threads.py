@@ -39,7 +39,7 @@ _mains: list[object] = []
 
 
 def shared_loop() -> asyncio.AbstractEventLoop:
-    """Return the loop of all synchronous channels and servers. It runs until the process ends."""
+    """Return the loop of all synchronous channels and servers. It runs until the interpreter ends."""
     if _loops:
         return _loops[0]
     if not _starts:
@@ -47,7 +47,8 @@ def shared_loop() -> asyncio.AbstractEventLoop:
         _starts.append(start)
         if _starts[0] is start:
             try:
-                start_thread(lambda: run_loop(_idle(start)), "orbit-lite grpcio")
+                end = asyncio.Event()
+                start_thread(lambda: run_loop(_idle(start, end)), "orbit-lite grpcio", _stop=partial(_stop, start, end))
             except Exception as error:
                 _starts.clear()
                 start.set_exception(error)
@@ -57,17 +58,21 @@ def shared_loop() -> asyncio.AbstractEventLoop:
 
 def can_wait_for(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether the loop runs while this thread waits. A finalizer may run in its thread, or after its end."""
-    return running_loop() is not loop and not is_borrowing(loop) and not sys.is_finalizing()
+    return running_loop() is not loop and not is_borrowing(loop) and not sys.is_finalizing() and not loop.is_closed()
 
 
-async def _idle(start: Future[asyncio.AbstractEventLoop]) -> None:
+def _stop(start: Future[asyncio.AbstractEventLoop], end: asyncio.Event) -> None:
+    start.result().call_soon_threadsafe(end.set)
+
+
+async def _idle(start: Future[asyncio.AbstractEventLoop], end: asyncio.Event) -> None:
     _mains.append(asyncio.current_task())
     loop = asyncio.get_running_loop()
     loop.set_default_executor(_ThreadEach())
     lend(loop)
     _loops.append(loop)
     start.set_result(loop)
-    await asyncio.Event().wait()
+    await end.wait()
 
 
 class _ThreadEach(ThreadPoolExecutor):

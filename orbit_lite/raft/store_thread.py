@@ -104,7 +104,7 @@ class StoreThread(Executor):
         if self._is_shut:
             raise RuntimeError("the store's thread takes no more jobs")
         if self._thread is None:
-            self._thread = start_thread(self._run_all, self._name)
+            self._thread = start_thread(self._run_all, self._name, _stop=partial(self._jobs.put, None))
         self._jobs.put(job)
 
     def _run_all(self) -> None:

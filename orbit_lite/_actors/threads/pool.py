@@ -189,7 +189,7 @@ class Threads:
     def _add_thread(self) -> None:
         """Start a thread and wait until it runs, which takes the event loop too long if others compute."""
         try:
-            start_thread(self._serve, "blocking method")
+            start_thread(self._serve, "blocking method", _stop=lambda: self._inbox.put(None))
         except RuntimeError:
             self._serve()
 

@@ -15,9 +15,9 @@ from typing import Any, TypeAlias, TypeVar
 
 from orbit_lite._runtime.greenlets import run_loop
 from orbit_lite._runtime.internals import THREAD_ID, running_loop
-from orbit_lite.background import start_thread
+from orbit_lite.background import is_exiting, start_thread
 from orbit_lite.errors import ConfigurationError, ConnectError
-from orbit_lite.rpc.client.handover import PATIENCE
+from orbit_lite.rpc.client.handover import PATIENCE, loop_without_thread, run_loop_without_thread
 
 _log = logging.getLogger("orbit_lite.rpc")
 
@@ -62,11 +62,19 @@ class LoopThread:
         if sys.is_finalizing():  # the thread never runs again
             raise self.closed_error()
         if self._thread is None and not self.is_closed:
-            start_thread(self._run, f"orbit-lite {self._peer}")
+            self._start()
         loop = self._loop = self._loop or self._started.result()
         if loop is None or self.is_closed:
             raise self.closed_error()
         return loop
+
+    def _start(self) -> None:
+        try:
+            start_thread(self._run, f"orbit-lite {self._peer}", _stop=self.stop)
+        except ConfigurationError:
+            if not is_exiting():
+                raise
+            self._loop = self._loop or loop_without_thread()
 
     def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
         """Run a coroutine on the loop, in a copy of the caller's context. It is scheduled before any later `stop`."""
@@ -133,6 +141,8 @@ def result_of(
             future.add_done_callback(lambda _: jobs.put(None))
             while (job := _next_job(jobs)) is not None:
                 job()
+        while run_loop_without_thread() and not future.done():
+            pass
         while PATIENCE is not None and not concurrent.futures.wait([future], PATIENCE).done:
             pass  # `result(PATIENCE)` could not distinguish its own TimeoutError from the call's
         try:
@@ -147,7 +157,7 @@ def result_of(
 def _next_job(jobs: Jobs) -> Callable[[], None] | None:
     while True:
         with suppress(Empty):
-            return jobs.get(timeout=PATIENCE)
+            return jobs.get(block=not run_loop_without_thread(), timeout=PATIENCE)
 
 
 def refuse_coroutines(instead: str) -> None:

@@ -1,6 +1,9 @@
 """Pass messages between an event loop and a blocking thread: two bounded queues, one for each direction.
 
 The faster side waits for the slower one. `close` wakes both, so neither waits for ever.
+
+Python 3.12 starts no thread in an `atexit` handler. A client that makes its first call there gets a loop without a
+thread, which its callers run while they wait.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from collections.abc import Callable
 from typing import Generic, TypeVar, cast
 
 from orbit_lite._system import PATIENCE
+from orbit_lite.background import after_exit_handlers
 from orbit_lite.errors import OrbitError
 from orbit_lite.rpc.link.endings import forget_frames
 
@@ -21,6 +25,11 @@ T = TypeVar("T")
 
 #: Most messages that wait in one direction, each up to the message size limit.
 CAPACITY = 8
+#: Seconds for which a caller runs the loop without a thread, before it looks whether its wait has ended.
+_TURN = 0.001
+
+_without_thread: list[asyncio.AbstractEventLoop] = []
+_turn_lock = threading.Lock()
 
 
 class ToThread(Generic[T]):
@@ -52,7 +61,7 @@ class ToThread(Generic[T]):
         """Return the next item. After the last one, raise the failure or StopIteration, each time."""
         with self._changed:
             while not self._items and not self.is_finished:
-                self._changed.wait(PATIENCE)
+                _wait(self._changed)
             if not self._items:
                 raise StopIteration if self._failure is None else self._take_failure()
             item = self._items.popleft()
@@ -103,7 +112,7 @@ class FromThread(Generic[T]):
         """Add an item; wait while the queue is full. Return False if the reader has left."""
         with self._changed:
             while len(self._items) >= CAPACITY and not self._is_closed:
-                self._changed.wait(PATIENCE)
+                _wait(self._changed)
             if self._is_closed:
                 return False
             self._items.append(item)
@@ -141,6 +150,36 @@ class FromThread(Generic[T]):
                     raise StopAsyncIteration
                 self._ready.clear()
             await self._ready.wait()
+
+
+def loop_without_thread() -> asyncio.AbstractEventLoop:
+    """Return the loop that `run_loop_without_thread` runs. It closes after the last `atexit` handler."""
+    if not _without_thread:
+        runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
+        _without_thread.append(runner.get_loop())
+        after_exit_handlers(runner.close)
+    return _without_thread[0]
+
+
+def run_loop_without_thread() -> bool:
+    """Run that loop for a moment. Return False if there is none, so that the caller has to block."""
+    if not _without_thread:
+        return False
+    with _turn_lock:
+        _without_thread[0].run_until_complete(asyncio.sleep(_TURN))
+    return True
+
+
+def _wait(changed: threading.Condition) -> None:
+    """Wait for a change, or run the loop without a thread in place of that. The caller holds the condition once."""
+    if not _without_thread:
+        changed.wait(PATIENCE)
+        return
+    changed.release()  # another caller may be running the loop, which needs the condition
+    try:
+        run_loop_without_thread()
+    finally:
+        changed.acquire()
 
 
 def post(loop: asyncio.AbstractEventLoop, callback: Callable[..., object], *args: object) -> None:
