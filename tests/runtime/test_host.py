@@ -21,6 +21,7 @@ import pytest
 from orbit_lite import ConfigurationError, Indexed, OrbitNode, Server, actor
 from orbit_lite._compat.relocated import RELOCATED
 from orbit_lite.rpc import ServerConfig
+from orbit_lite.services import GrpcHealthService
 
 ROOT = Path(__file__).parents[2]
 PROGRAM, PEM = Path(__file__).with_name("host_parts.py"), ROOT / "tests" / "rpc" / "localhost.pem"
@@ -98,3 +99,18 @@ async def test_a_durable_node_with_too_few_threads_says_so_and_writes_nothing(al
         await OrbitNode(port=0, data_dir=tmp_path / "data").start()
     monkeypatch.undo()
     assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize(("file", "dials"), [("function.py", 3), ("warm_function.py", 1)])
+async def test_the_serverless_functions_of_the_page_connect_as_often_as_it_says(file, dials):
+    def invoke(url):
+        names = {}
+        exec(PAGE.partition(f"```python {file}\n")[2].partition("```")[0], names)  # noqa: S102
+        answers = [names["handler"](url) for _ in range(3)]
+        if "runner" in names:
+            names["runner"].close()
+        return answers, names["pool"].stats.endpoints[0].dials
+
+    async with Server([GrpcHealthService()]) as server:
+        await server.start("127.0.0.1", 0)
+        assert await asyncio.to_thread(invoke, f"http://127.0.0.1:{server.port}") == (["SERVING"] * 3, dials)
