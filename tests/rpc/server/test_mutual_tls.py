@@ -14,8 +14,6 @@ from orbit_lite.security import ClusterCredentials, CredentialFiles
 from orbit_lite.security.security_config import SecurityConfig
 from tests.rpc.conftest import PATH, Service
 
-pytestmark = pytest.mark.pypy
-
 
 def files(issued, roots=None):
     return CredentialFiles(certificate=issued.certificate, key=issued.key, roots=roots or issued.roots)
