@@ -13,8 +13,7 @@ from orbit_lite._admin.status.client import AdminClient
 from orbit_lite.errors import ConnectError, OrbitError, Status, quote
 from orbit_lite.model import NodeId, NodeStatus
 from orbit_lite.raft import ChangeRefused
-from orbit_lite.raft._members.majority import why_needed
-from orbit_lite.raft.core.quorum import is_majority
+from orbit_lite.raft.core.quorum import is_majority, why_needed
 from orbit_lite.security import ClusterFile
 from orbit_lite.security._signing.tools import SIGNING_ADVICE
 from orbit_lite.services import RaftAdminClient, RaftReport

@@ -15,7 +15,7 @@ import pytest
 
 from orbit_lite._admin import rounds
 from orbit_lite.model import NodeId
-from orbit_lite.raft._members.majority import why_needed
+from orbit_lite.raft.core.quorum import why_needed
 from tests import needs
 
 Orbit = Callable[..., Any]
