@@ -20,7 +20,7 @@ import time
 from collections import defaultdict
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from orbit_lite._jobs.feeders import FedNode, Stop
 from orbit_lite._jobs.runs import class_path
@@ -176,7 +176,8 @@ class _OutboxFeeder:
         node = self._node
         answer: Future[list[NodeId] | None] = Future()
         self._loop.call_soon_threadsafe(lambda: answer.set_result(node.members() if node.takes_work() else None))
-        wait([answer, self._stopped], _CLAIM, FIRST_COMPLETED)
+        ends: list[Future[Any]] = [answer, self._stopped]
+        wait(ends, _CLAIM, FIRST_COMPLETED)
         return answer.result() if self._is_running and answer.done() else None
 
     async def _start(self, row: Row) -> Exception | None:
