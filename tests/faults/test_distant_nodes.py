@@ -13,7 +13,7 @@ from orbit_lite._demo.sample import make_sample
 from orbit_lite.cli.demo.bank import Account
 from orbit_lite.cli.demo.play import Limits, Traffic, _count, _each
 from orbit_lite.cli.demo.progress import Progress
-from orbit_lite.testing._relay import Relay
+from relay import Relay
 
 ROUND_TRIP = 0.08
 RATE = 10_000_000 / 8

@@ -18,7 +18,7 @@ from benchmarks import side
 from benchmarks.contender import HOST
 from benchmarks.run import OURS
 from orbit_lite.rpc import Channel, Server, ServerCall
-from orbit_lite.testing._relay import Relay
+from relay import Relay
 
 SERVICE = "bench.Files"
 #: Sends requests to a method, and returns its replies.

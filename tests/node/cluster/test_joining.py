@@ -17,7 +17,7 @@ from orbit_lite.node.settings.naming import KeptName, keep_name, kept_name
 from orbit_lite.raft import ClusterMismatch, JoinRefused, RaftConfig, RaftConsensus
 from orbit_lite.rpc import ConnectionPool, Endpoint
 from orbit_lite.services.raft.admission import Claim, Verdict, ask_to_join
-from orbit_lite.testing._relay import Relay
+from relay import Relay
 
 
 @actor("Greeter")

@@ -29,7 +29,7 @@ from orbit_lite.services.raft import admission as raft_admission
 from orbit_lite.services.raft.admission import AdmissionService, Claim, JoinHandler, Verdict, ask_to_join
 from orbit_lite.services.raft.links import who_is_at
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing._relay import Relay
+from relay import Relay
 
 pytestmark = pytest.mark.idle_time
 

@@ -17,7 +17,7 @@ from orbit_lite.services import raft_services
 from orbit_lite.services.raft import _silence
 from orbit_lite.services.raft.links import Purpose
 from orbit_lite.storage import MemoryLogStore
-from orbit_lite.testing._relay import Relay
+from relay import Relay
 
 pytestmark = [pytest.mark.idle_time, pytest.mark.no_uvloop]
 

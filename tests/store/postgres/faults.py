@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from orbit_lite.testing._relay import Relay
+from relay import Relay
 
 
 class Link(Relay):

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
-from orbit_lite.testing._relay import Relay
+from relay import Relay
 
 
 @pytest.fixture
