@@ -141,7 +141,8 @@ async def test_a_client_that_leaves_a_stream_causes_no_log_line(
             await may_leave.wait()
             (connection,) = channel.dialer.connections
             # The client leaves while the handler runs, so a write is the first to notice.
-            connection.outbox.transport.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+            with connection.outbox.transport.get_extra_info("socket").dup() as of_client:
+                of_client.shutdown(socket.SHUT_RDWR)
             while True:
                 await stream.send_message(StringValue())
         finally:
