@@ -37,13 +37,13 @@ def is_from_accepted_work(call_id: str) -> bool:
     return bool(origin_of(call_id)) or is_scheduled(call_id)
 
 
-def key_mark(call_id: str) -> str | None:
+def reservation_id(call_id: str) -> str | None:
     """Return the id of the mark of a call's key; None if the call has no key."""
     match = _KEYED.fullmatch(call_id) if call_id.startswith("=") else None
     return None if match is None else match[1]
 
 
-def read_mark(text: str | None) -> tuple[str, str]:
+def read_method_note(text: str | None) -> tuple[str, str]:
     """Return the method and the answer's stamp from a mark, `"method"stamp`. Earlier releases have saved neither."""
     method, _, stamp = text[1:].partition('"') if text and text[0] == '"' else ("", "", "")
     return method, stamp or BLANK

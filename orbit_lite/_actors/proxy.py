@@ -25,7 +25,7 @@ from orbit_lite.model import AddressableReference, Json, Key
 
 __all__ = ["Proxy", "invoke_once", "proxy_to"]
 
-_MARK = "__orbit_proxy__"
+_PROXY_ATTRIBUTE = "__orbit_proxy__"
 #: The attribute of a method that needs a stub of its own: a function that takes the `Method`, and returns the stub.
 MAKE_STUB = "__orbit_stub__"
 
@@ -130,7 +130,7 @@ def proxy_to(
 
     Raises ConfigurationError if `@actor` does not decorate the class, and InvocationFailed for a key of another kind.
     """
-    proxy: type[Proxy] | None = vars(cls).get(_MARK)
+    proxy: type[Proxy] | None = vars(cls).get(_PROXY_ATTRIBUTE)
     if proxy is None:
         actor_type = definition_of(cls)
         if actor_type is None:
@@ -140,7 +140,7 @@ def proxy_to(
             name: _sender(method.typed(), actor_type.errors) for name, method in actor_type.methods.items()
         }
         proxy = type(cls.__name__, (Proxy,), {"__slots__": (), "_actor_type": actor_type, **members})
-        setattr(cls, _MARK, proxy)
+        setattr(cls, _PROXY_ATTRIBUTE, proxy)
     actor_type = proxy._actor_type
     reference = actor_type.canonical(AddressableReference.of(actor_type.name, key), "actor")
     return proxy(caller, reference, timeout, idempotency_key)

@@ -68,12 +68,12 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Inv
     if is_internal(request):
         check_node(current_call())
     if allow is not None and (launcher := allow(request.reference.addressable_type, request.method)):
-        from orbit_lite._actors.idempotency import call_digest, key_mark  # noqa: PLC0415  # Raft alone needs no actors
+        from orbit_lite._actors.idempotency import call_digest, reservation_id  # noqa: PLC0415  # Raft needs no actors
 
         id, *others = parse_arguments(request.arguments) or [None]
         call_id = request.call_id
         if call_id:  # or another caller's key or id would give that caller's answer
-            mark, digest = key_mark(call_id), call_digest(call_id, render_arguments([launcher]))
+            mark, digest = reservation_id(call_id), call_digest(call_id, render_arguments([launcher]))
             call_id = f"{mark}:{digest}" if mark else f"{call_id}.{digest}"
         return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)
     return request

@@ -75,23 +75,23 @@ def method_failed(
         return InvocationFailed.of(method, name, cause.message)
     if isinstance(cause, AttributeError) and cause.name == "state" and actor_type.state is None:
         cause.add_note(f"The class has to annotate it, such as `state: {name}State`. Then the cluster keeps it.")
-    mark = secrets.token_hex(4)
+    log_reference = secrets.token_hex(4)
     _log.error(
         "%s of %s raised %s%s (reference %s)",
         method,
         quote(str(reference)),
         type(cause).__name__,
         f" in run {quote(run_id)}" if run_id else "",
-        mark,
+        log_reference,
         exc_info=cause,
-        extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code, "reference": mark},
+        extra={"method": f"{name}.{method}", "code": InvocationFailed.orb_code, "reference": log_reference},
     )
     problem = type(cause).__name__
     if isinstance(cause, _ADVICE):
         problem = cause.message if isinstance(cause, BadState) else f"{problem}: {cause.message}"
     if type(cause) is TypeError and _NOT_AWAITABLE.search(str(cause)) and _has_collections(actor_type.cls):
         problem += "; changes of a collection, such as `append` and `clear`, need no `await`"
-    return InvocationFailed.of(method, name, f"{doing}{problem} (reference {mark})")
+    return InvocationFailed.of(method, name, f"{doing}{problem} (reference {log_reference})")
 
 
 def _has_collections(cls: type) -> bool:

@@ -55,7 +55,7 @@ _LONG_STEP = 0.5
 _KEPT = 100
 
 
-class _Mark(NamedTuple):
+class _AttemptRecord(NamedTuple):
     """key: the same for all attempts of a call. number: its place among their marks. begun: see `ChangeSet`."""
 
     key: str
@@ -85,10 +85,10 @@ class Probation:
         self._records = records
         self._ask = ask
         self._path = path
-        self._life = secrets.token_hex(8)
-        self._lives = [self._life]
+        self._incarnation = secrets.token_hex(8)
+        self._incarnations = [self._incarnation]
         self._guilty: list[str] = []
-        self._marks: dict[ActorCall, _Mark] = {}
+        self._admitted: dict[ActorCall, _AttemptRecord] = {}
         self._running: dict[ActorCall, str] = {}
         self._blamed: set[ActorCall] = set()
         self._arriving: set[AddressableReference] = set()  # the actors for which a mark is being left
@@ -101,13 +101,13 @@ class Probation:
             with suppress(OSError, ValueError, TypeError):  # without the file, nobody can tell
                 self.inherit(*json.loads(self._path.read_bytes().partition(b"\n")[0]))
 
-    def inherit(self, lives: list[str], guilty: list[str]) -> None:
+    def inherit(self, incarnations: list[str], guilty: list[str]) -> None:
         """Load what `evidence` returned in this node's previous process: the ids of its processes and guilty calls."""
-        self._lives, self._guilty = [*lives[-_KEPT:], self._life], [*guilty]
+        self._incarnations, self._guilty = [*incarnations[-_KEPT:], self._incarnation], [*guilty]
 
     def evidence(self) -> tuple[list[str], list[str]]:
         """Return the lives and the guilty calls that the next life will know, if this one ends now."""
-        return self._lives, [*self._guilty[-_KEPT:], *list(self._running.values())]
+        return self._incarnations, [*self._guilty[-_KEPT:], *list(self._running.values())]
 
     def _write(self) -> None:
         """Write what the next life will believe. It outlives the process without a sync, and in place needs no room."""
@@ -116,13 +116,13 @@ class Probation:
             with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
                 file.write(line.encode())
 
-    def verdict(self, life: str, mark: str) -> bool | None:
+    def verdict(self, incarnation: str, record_id: str) -> bool | None:
         """Return whether the attempt with this mark has cost a life its lease or its end; None: the life is unknown."""
-        return mark in self._guilty if life in self._lives else None
+        return record_id in self._guilty if incarnation in self._incarnations else None
 
     def blame(self, call: ActorCall) -> None:
         """Note that a call, or a task or callee of it, blocks the event loop. For the thread that watches the loop."""
-        if call in self._marks:
+        if call in self._admitted:
             self._blamed.add(call)
             with suppress(KeyError):  # it has just ended
                 self._note(call, is_running=True)
@@ -132,7 +132,7 @@ class Probation:
     def _note(self, call: ActorCall, *, is_running: bool) -> None:
         if is_running != (call in self._running):
             if is_running:
-                self._running[call] = self._marks[call].id
+                self._running[call] = self._admitted[call].id
             else:
                 del self._running[call]
             self._write()
@@ -155,7 +155,7 @@ class Probation:
         is_behind = call.is_accepted and (is_busy or call.reference in self._arriving)
         self._arriving.add(call.reference)
         try:
-            self._marks[call] = await self._admit(call, _key(call), is_behind)
+            self._admitted[call] = await self._admit(call, _key(call), is_behind)
         except BaseException as error:
             if call.was_cut() and call.ending is not None:
                 raise call.ending from error
@@ -165,39 +165,39 @@ class Probation:
         finally:
             self._arriving.discard(call.reference)
 
-    async def _admit(self, call: ActorCall, key: str, is_behind: bool) -> _Mark:
-        number, lives = 0, dict[str, bool]()  # those of the last open marks, and whether it came first in them
+    async def _admit(self, call: ActorCall, key: str, is_behind: bool) -> _AttemptRecord:
+        number, incarnations = 0, dict[str, bool]()  # those of the last open marks, and whether it came first in them
         last_id, last = "", dict[str, str]()
         attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a scheduled call has a new id
         while True:
-            mark = _Mark(key, number, self._records.index)
-            if (known := await self._records.recall(mark.id)) is not None:
-                last_id, last, number = mark.id, json.loads(known.result or "{}"), number + 1
-                lives = lives | {last["life"]: "behind" not in last} if "life" in last else {}
+            record = _AttemptRecord(key, number, self._records.index)
+            if (known := await self._records.recall(record.id)) is not None:
+                last_id, last, number = record.id, json.loads(known.result or "{}"), number + 1
+                incarnations = incarnations | {last["life"]: "behind" not in last} if "life" in last else {}
             elif last.get("refused") == attempt and not await self._is_answered(call):
                 _log.error("%s: %s", call, (refusal := _refusal(call, last["reason"])).reason)
                 raise refusal
-            elif lives and (reason := await self._objection(call, last, last_id, lives)):
-                await self._take(mark, {"refused": attempt, "reason": reason})  # a late answer may still precede it
+            elif incarnations and (reason := await self._objection(call, last, last_id, incarnations)):
+                await self._take(record, {"refused": attempt, "reason": reason})  # a late answer may still precede it
             else:
                 self._write()  # so that the next life knows this one
-                content = {"node": str(self._node_id), "life": self._life}
-                if await self._take(mark, content | {"behind": ""} if is_behind else content):
-                    return mark
+                content = {"node": str(self._node_id), "life": self._incarnation}
+                if await self._take(record, content | {"behind": ""} if is_behind else content):
+                    return record
 
-    def _leave(self, mark: _Mark, content: dict[str, str]) -> Awaitable[None]:
-        return self._records.commit(ChangeSet((), mark.id, json.dumps(content), mark.begun))
+    def _leave(self, record: _AttemptRecord, content: dict[str, str]) -> Awaitable[None]:
+        return self._records.commit(ChangeSet((), record.id, json.dumps(content), record.begun))
 
-    async def _take(self, mark: _Mark, content: dict[str, str]) -> bool:
+    async def _take(self, record: _AttemptRecord, content: dict[str, str]) -> bool:
         """Leave a mark. Return False if another attempt has taken its place."""
         try:
-            await asyncio.shield(self._leave(mark, content))
+            await asyncio.shield(self._leave(record, content))
         except CommitRefused:
-            if await self._records.recall(mark.id) is None:
+            if await self._records.recall(record.id) is None:
                 raise
             return False
         except (OrbitError, asyncio.CancelledError):  # it may stand, although the call does not run
-            self._leave(mark._replace(number=mark.number + 1), {})
+            self._leave(record._replace(number=record.number + 1), {})
             raise
         return True
 
@@ -205,18 +205,20 @@ class Probation:
         """Return whether an attempt has taken effect after all, so that the call only fetches its answer."""
         return call.transaction is None and await self._records.answer(call.reference, call.id) is not None
 
-    async def _objection(self, call: ActorCall, last: dict[str, str], mark: str, lives: dict[str, bool]) -> str:
+    async def _objection(
+        self, call: ActorCall, last: dict[str, str], record_id: str, incarnations: dict[str, bool]
+    ) -> str:
         """Return why the call must not run after an attempt that has left its mark open; empty: it may."""
         if await self._is_answered(call):
             return ""
         node, loop = NodeId.parse(last["node"]), asyncio.get_running_loop()
         end = loop.time() + min(_PATIENCE, (call.deadline - loop.time()) * 0.8)
-        is_guilty = self.verdict(last["life"], mark)
+        is_guilty = self.verdict(last["life"], record_id)
         with suppress(TimeoutError):
             async with asyncio.timeout_at(end):
                 while is_guilty is None:
                     try:
-                        is_guilty = await self._ask(node, last["life"], mark)
+                        is_guilty = await self._ask(node, last["life"], record_id)
                         break
                     except OrbitError:
                         await asyncio.sleep(_PAUSE)
@@ -224,7 +226,7 @@ class Probation:
             return f"after one attempt was lost, the next has blocked or ended node {node}"
         if is_guilty is None:
             return f"two attempts were lost, and node {node} cannot tell whether the call was the cause"
-        lost = [came_first for life, came_first in lives.items() if life != self._life]
+        lost = [came_first for incarnation, came_first in incarnations.items() if incarnation != self._incarnation]
         is_suspect = sum(lost) >= _MOST_OPEN or len(lost) >= _MOST_BEHIND
         return f"{len(lost) + 1} attempts were lost with their nodes" if is_suspect else ""
 
@@ -246,7 +248,7 @@ class Probation:
             finally:
                 is_blamed = call in self._blamed or monotonic() - began >= _LONG_STEP
                 if is_blamed and cell.epoch and not cell.may_run():
-                    self._guilty = [*self._guilty[-_KEPT:], self._marks[call].id]
+                    self._guilty = [*self._guilty[-_KEPT:], self._admitted[call].id]
                 self._blamed.discard(call)
             is_activating = cell.actor_type.activates and cell.mailbox.state is MailboxState.ACTIVATING
             awaits_tasks = asyncio.isfuture(awaited) and type(awaited) not in (asyncio.Future, Wakeup, Batched)
@@ -258,11 +260,11 @@ class Probation:
 
     def end(self, call: ActorCall) -> None:
         """Note the end of a call, admitted or not."""
-        if call in self._marks:
+        if call in self._admitted:
             self._note(call, is_running=False)
             self._blamed.discard(call)
-            if (mark := self._marks.pop(call)).id not in self._guilty:
-                self._leave(mark._replace(number=mark.number + 1), {})
+            if (record := self._admitted.pop(call)).id not in self._guilty:
+                self._leave(record._replace(number=record.number + 1), {})
 
 
 def _key(call: ActorCall) -> str:

@@ -189,7 +189,7 @@ class Access:
                     key, data = row
                     if data is None:
                         passed = (key, high) if is_reversed else (low, key + b"\0")
-                        self._buffer.gaps.setdefault(name, Gaps()).mark(*passed, is_empty=True)
+                        self._buffer.gaps.setdefault(name, Gaps()).note(*passed, is_empty=True)
                         continue
             if data is None:
                 size = min(size, PAGE_ITEMS)

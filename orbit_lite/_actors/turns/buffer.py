@@ -126,7 +126,7 @@ class Gaps:
     def __init__(self) -> None:
         self._bounds: list[bytes] = []  # the start and the end of each, in order
 
-    def mark(self, start: bytes, end: bytes, *, is_empty: bool) -> None:
+    def note(self, start: bytes, end: bytes, *, is_empty: bool) -> None:
         """Note whether the keys with start <= key < end are a gap."""
         low, high = bisect_left(self._bounds, start), bisect_right(self._bounds, end)
         self._bounds[low:high] = [bound for bound, at in ((start, low), (end, high)) if at % 2 != is_empty]
@@ -274,7 +274,7 @@ class WriteBuffer:
         if self.gaps and (gaps := self.gaps.get((space, True))) is not None:
             for key, value in change.rows.items():
                 if value is not None:
-                    gaps.mark(key, key + b"\0", is_empty=False)
+                    gaps.note(key, key + b"\0", is_empty=False)
 
     def savepoint(self) -> Changes:
         """Return the pending changes."""

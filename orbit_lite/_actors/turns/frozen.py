@@ -59,7 +59,7 @@ def thaw(value: Any) -> Any:
 
 
 def _has_fields(cls: type) -> bool:
-    return any(hasattr(cls, mark) for mark in ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__"))
+    return any(hasattr(cls, name) for name in ("__dataclass_fields__", "__attrs_attrs__", "__pydantic_validator__"))
 
 
 def _convert_fields(value: Any, convert: Callable[[Any], Any]) -> None:

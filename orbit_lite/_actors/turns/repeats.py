@@ -13,7 +13,7 @@ import re
 from collections.abc import Mapping
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.idempotency import reservation_id
 from orbit_lite._store.answers import METHOD_OF, NOTE
 from orbit_lite._values.methods import Method
 from orbit_lite.model.records import delivery_of
@@ -30,9 +30,9 @@ def is_chosen(call_id: str) -> bool:
     return bool(call_id) and not (_NUMBERED(call_id) or call_id[0] in "@=" or _NESTED(call_id))
 
 
-def mark_of_call(call_id: str) -> str | None:
+def method_note_id(call_id: str) -> str | None:
     """Return the id under which the method of a call is saved, if its caller has chosen its key or id."""
-    return METHOD_OF + call_id if is_chosen(call_id) else key_mark(call_id)
+    return METHOD_OF + call_id if is_chosen(call_id) else reservation_id(call_id)
 
 
 class Repeats:
@@ -92,10 +92,10 @@ class Repeats:
         answers = {call.id: answer}
         notes = self.add(call.id)
         form = getattr(methods.get(call.method), "result", None)
-        mark = None if notes else mark_of_call(call.id)
-        if mark or (form is not None and delivery_of(call.id) is None):
-            notes[mark or METHOD_OF + call.id] = f'"{call.method}"{"" if form is None else form.stamp()}'
-        if call.attempt and not mark:  # with one, each attempt asks the records, so no activation need inherit it
+        note_id = None if notes else method_note_id(call.id)
+        if note_id or (form is not None and delivery_of(call.id) is None):
+            notes[note_id or METHOD_OF + call.id] = f'"{call.method}"{"" if form is None else form.stamp()}'
+        if call.attempt and not note_id:  # with one, each attempt asks the records, so no activation need inherit it
             return notes, answers
         return answers | notes, {}
 

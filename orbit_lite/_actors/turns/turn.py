@@ -18,9 +18,9 @@ from dataclasses import replace
 from typing import Any
 
 from orbit_lite._actors.call import ActorCall
-from orbit_lite._actors.idempotency import is_from_key, key_mark, read_mark
+from orbit_lite._actors.idempotency import is_from_key, read_method_note, reservation_id
 from orbit_lite._actors.turns.phases import FAIL, KEEP, RETURN
-from orbit_lite._actors.turns.repeats import Repeats, is_chosen, mark_of_call
+from orbit_lite._actors.turns.repeats import Repeats, is_chosen, method_note_id
 from orbit_lite._actors.turns.working_state import WorkingState
 from orbit_lite._actors.turns.writers import Guards, Turn, Turns, current_turn
 from orbit_lite._store.answers import METHOD_OF, Failure, failure_in
@@ -134,13 +134,13 @@ class DurableTurn:
     ) -> object:
         """Like `run`, but if an earlier attempt has taken effect, return its answer instead."""
         with closing(work):
-            answer, mark = await self._recall(call, method)
+            answer, method_note = await self._recall(call, method)
             if answer is None:
                 return await (self._keep_answer if is_inner else self.run)(call, method, work)
         failure = failure_in(answer)
         if failure is None:
             try:
-                return method.read_result(parse_result(answer), read_mark(mark)[1])
+                return method.read_result(parse_result(answer), read_method_note(method_note)[1])
             except SerializationError as unread:
                 call.refused = unread  # the answer stays, and the caller learns that the call has run
                 raise
@@ -154,7 +154,7 @@ class DurableTurn:
 
     async def _recall(self, call: ActorCall, method: Method) -> tuple[str | None, str | None]:
         """Return the answer of an attempt that took effect, if any, and its mark. Raises IdempotencyKeyReused."""
-        key = key_mark(call.id)
+        key = reservation_id(call.id)
         if key is not None and call.is_reading:
             return None, None
         records = self.turns.records
@@ -169,8 +169,8 @@ class DurableTurn:
                 if self._is_new(call, method):
                     return None, None
             answer = await records.answer(actor, call.id) or self._activation.answer(call.id)
-            mark = key or (METHOD_OF + call.id if answer else None)
-            used_for = None if mark is None else await records.answer(actor, mark)
+            note_id = key or (METHOD_OF + call.id if answer else None)
+            used_for = None if note_id is None else await records.answer(actor, note_id)
             # Earlier releases have not saved the method. The rules may deny this caller another method's answer.
             if used_for and (answer is None or (used_for[0] == '"' and not used_for.startswith(f'"{call.method}"'))):
                 reason = (
@@ -184,7 +184,7 @@ class DurableTurn:
 
     def keep_failure(self, call: ActorCall, error: BaseException) -> None:
         """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
-        if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and mark_of_call(call.id)):
+        if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and method_note_id(call.id)):
             return
         if call.has_met_outage:  # a repetition must run again, and so may a delayed attempt
             if isinstance(error, InvocationFailed):

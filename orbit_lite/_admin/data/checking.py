@@ -16,7 +16,7 @@ from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
 from orbit_lite._actors.collections.discovery import declare_collections
-from orbit_lite._actors.idempotency import key_mark, read_mark
+from orbit_lite._actors.idempotency import read_method_note, reservation_id
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.reference import ActorContext
 from orbit_lite._actors.registry import ActorRegistry, ActorType
@@ -120,10 +120,10 @@ class Check:
                 self._add_space(hosted, name, space)
             if part.answers:
                 (call_id, text), (_, mark) = part.answers.items()
-                name, stamp = read_mark(mark)
+                name, stamp = read_method_note(mark)
                 # Without a key, only a retry asks again, and a busy actor always has some.
                 self._check_result(
-                    f"kept answer of `{quote(name)}`", hosted, name, text, stamp, is_warning=not key_mark(call_id)
+                    f"kept answer of `{quote(name)}`", hosted, name, text, stamp, is_warning=not reservation_id(call_id)
                 )
 
     async def end(self) -> None:

@@ -18,7 +18,7 @@ from orbit_lite import (
     actor,
     read_only,
 )
-from orbit_lite._actors.idempotency import key_mark, keyed_id
+from orbit_lite._actors.idempotency import keyed_id, reservation_id
 from orbit_lite.model import ANSWERS_KEPT
 from orbit_lite.model.records import is_scheduled
 from orbit_lite.testing import MemoryCluster, MemoryNode, virtual_time
@@ -203,5 +203,9 @@ def test_a_key_holds_when_a_node_dies_during_the_calls(seed):
 def test_no_key_looks_like_an_id_of_the_library(key):
     call_id = keyed_id(key, "credit", "[]")
     assert not is_scheduled(call_id)
-    assert key_mark(call_id) == key_mark(keyed_id(key, "debit", "[1]")) != key_mark(keyed_id(f"{key}x", "credit", "[]"))
-    assert key_mark(f"{call_id}.1f-1") is None  # a call that its method makes
+    assert (
+        reservation_id(call_id)
+        == reservation_id(keyed_id(key, "debit", "[1]"))
+        != reservation_id(keyed_id(f"{key}x", "credit", "[]"))
+    )
+    assert reservation_id(f"{call_id}.1f-1") is None  # a call that its method makes

@@ -19,7 +19,7 @@ from orbit_lite._actors.calls.cell import Cell, Surroundings
 from orbit_lite._actors.calls.outages import Database
 from orbit_lite._actors.calls.parameters import binding_for
 from orbit_lite._actors.calls.routing import Moved
-from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.idempotency import reservation_id
 from orbit_lite._actors.mailbox import MailboxState
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import RunView
@@ -353,7 +353,7 @@ class Workflows:
         # A repeated call must find its run: by its idempotency key, or else by an id that follows from the call's id.
         delivery = delivery_of(call.id)
         origin = call.identify() if delivery is None else str(delivery)
-        has_key = bool(key_mark(call.id))
+        has_key = bool(reservation_id(call.id))
         run_id = short_digest(origin, name) if origin and not has_key else None
         if delivery is not None:  # its class may have changed since it was scheduled
             values = parse_arguments(arguments)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hashlib import sha256
 
 from orbit_lite._actors.calls.parameters import bind
-from orbit_lite._actors.idempotency import key_mark
+from orbit_lite._actors.idempotency import reservation_id
 from orbit_lite._actors.runs.links import Parent, Placement
 from orbit_lite._actors.runs.marks import MARK_TIMES, mark_of
 from orbit_lite._actors.runs.reading import saved_run, saved_trace
@@ -75,7 +75,7 @@ async def new_run(
     digest = short_digest(actor_to_text(host.reference), run_id, salt, now)
     run = RunRow(run_id or digest, method, digest[:16], arguments, created=now, began=now, parent=parent)
     run.launcher = await host.engine.launchers.of_new_run(parent)
-    run.key = key if key_mark(key) else ""
+    run.key = key if reservation_id(key) else ""
     run.stamps = stamps
     run.defaults = defaults_of(binding)
     run.has_order = True
@@ -130,7 +130,7 @@ class Starter:
         """
         host = self._host
         superseded = None
-        run = await self._run_of_key(key) if key_mark(key) else None
+        run = await self._run_of_key(key) if reservation_id(key) else None
         if run is None and run_id is not None:
             run = await host.rows.run(run_id)
             if run is not None and run.status in ENDED and placement and placement.get("rerun"):
