@@ -12,7 +12,7 @@ from itertools import chain
 from pathlib import Path
 
 #: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its marks begins alike.
-_MARKS = {
+_BOMS = {
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
 }
@@ -23,7 +23,7 @@ _VARIABLE = re.compile(r"\$\{?[A-Za-z_]\w*\}?|%[A-Za-z_]\w*%")
 
 def wide_encoding(data: bytes) -> str | None:
     """Return UTF-16 or UTF-32 if the file begins with such a byte order mark."""
-    return next((name for name, marks in _MARKS.items() if data.startswith(marks)), None)
+    return next((name for name, boms in _BOMS.items() if data.startswith(boms)), None)
 
 
 def _encoding(start: bytes) -> str | None:

@@ -47,7 +47,7 @@ def task_references() -> set[ref[asyncio.Task[Any]]]:
 #: makes a system call on Python 3.11. uvloop lacks it, so give `getattr` a default.
 THREAD_ID = "_thread_id"
 #: The attribute that nest_asyncio gives the class of a loop that it has patched.
-NEST_MARK = "_nest_patched"
+NEST_ATTRIBUTE = "_nest_patched"
 
 # ---------------------------------------------------------------- futures and loops of our own
 

@@ -16,7 +16,7 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop, BaseEventLoop
 from sys import modules
 
-from orbit_lite._runtime.internals import NEST_MARK
+from orbit_lite._runtime.internals import NEST_ATTRIBUTE
 
 _KNOWN_PACKAGES = ("asyncio", "uvloop", "orbit_lite")
 #: For speed: the classes for which `is_known` has held.
@@ -38,4 +38,4 @@ def may_nest(loop: AbstractEventLoop) -> bool:
     # The import counts, too: a task may call `apply` and run the loop in one step, when it is too late to ask.
     if "nest_asyncio" in modules:
         return isinstance(loop, BaseEventLoop)  # it refuses other loops, such as uvloop
-    return hasattr(loop, NEST_MARK)  # copies of nest_asyncio under other names leave its mark
+    return hasattr(loop, NEST_ATTRIBUTE)  # copies of nest_asyncio under other names leave its mark

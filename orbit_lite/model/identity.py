@@ -100,8 +100,8 @@ class Identity:
         """Read the text of an identity. Raises ParseError for any text that `uri` would not return."""
         rest = uri.removeprefix(_SCHEME)
         cluster, slash, name = rest.partition("/")
-        name, mark, roles = name.partition(_ROLES)
-        if rest == uri or not slash or not mark or len(uri) > LONGEST_URI:
+        name, separator, roles = name.partition(_ROLES)
+        if rest == uri or not slash or not separator or len(uri) > LONGEST_URI:
             raise ParseError(f"identity {quote(uri)!r}: expected {_SCHEME}CLUSTER/NAME{_ROLES}ROLE+ROLE")
         try:
             found = cls(unquote(cluster), unquote(name), frozenset(map(Role, roles.split("+"))))

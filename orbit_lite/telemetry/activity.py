@@ -18,9 +18,9 @@ __all__ = ["KEPT_SECONDS", "ActiveMethod", "ActiveSecond", "Activity", "Latencie
 
 #: Seconds that a node remembers.
 KEPT_SECONDS = 120
-#: Methods are counted over the last `_MARKS` to `_MARKS + 1` spans of this many seconds.
+#: Methods are counted over the last `_SPANS` to `_SPANS + 1` spans of this many seconds.
 _SPAN = 10
-_MARKS = 6
+_SPANS = 6
 _CALLS = "orbit_actor_call_duration_seconds"
 
 #: Latency in microseconds → number of calls.
@@ -79,7 +79,7 @@ class Activity:
         self._seconds: deque[ActiveSecond] = deque(maxlen=KEPT_SECONDS)
         self._bounds: tuple[int, ...] = ()
         self._counts: _Counts = {}
-        self._marks: deque[_Counts] = deque([{}], maxlen=_MARKS + 1)
+        self._snapshots: deque[_Counts] = deque([{}], maxlen=_SPANS + 1)
         self._noted = 0
 
     def note(self, at: int, samples: Iterable[Sample]) -> None:
@@ -90,7 +90,7 @@ class Activity:
         self._seconds.append(ActiveSecond(at, sum(method.errors for method in methods), latencies))
         self._noted += 1
         if self._noted % _SPAN == 0:
-            self._marks.append(self._counts)
+            self._snapshots.append(self._counts)
 
     def _count(self, samples: Iterable[Sample]) -> Iterator[tuple[tuple[str, str], tuple[int, ...]]]:
         for sample in samples:
@@ -117,7 +117,7 @@ class Activity:
 
     def methods(self, limit: int) -> Sequence[ActiveMethod]:
         """Return what the busiest methods did in the last minute."""
-        return sorted(self._since(self._marks[0]), key=lambda method: -method.calls)[:limit]
+        return sorted(self._since(self._snapshots[0]), key=lambda method: -method.calls)[:limit]
 
 
 def _method(name: str, kinds: Mapping[str, Latencies]) -> ActiveMethod:

@@ -32,21 +32,21 @@ async def stand_by(session: Session, connect: Callable[[], AbstractAsyncContextM
         return monotonic() + offset
 
     def assured() -> float:
-        life, end = renewed
-        return max(0.0, end - now()) if life == session.holdings.life else 0.0
+        registration, end = renewed
+        return max(0.0, end - now()) if registration == session.holdings.life else 0.0
 
     def has_lease() -> bool:
         return now() < lease.ends or assured() > 0
 
-    async def renew(life: int, revision: int, seen: int) -> None:
+    async def renew(registration: int, revision: int, seen: int) -> None:
         nonlocal renewed
         async with connect() as store, aclosing(store.follow()) as changes:
-            await store.renew(life)
+            await store.renew(registration)
             asked = now()
             entries, listed_revision = await anext(changes)
             members = [(entry.lease, entry.revision) for entry in entries if entry.key.startswith(MEMBERS)]
-            if members == [(life, revision)] and listed_revision >= seen and has_lease():
-                renewed = life, asked + lease._length
+            if members == [(registration, revision)] and listed_revision >= seen and has_lease():
+                renewed = registration, asked + lease._length
 
     def watch() -> None:
         while not stop.wait(session.lease_duration * _LOOK):

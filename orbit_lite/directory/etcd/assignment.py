@@ -14,7 +14,7 @@ def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
 
     unix_time: lets terms, and so epochs, grow even after etcd has lost them.
     """
-    shares: dict[int, list[int]] = {life: [] for life in _candidates(view)}
+    shares: dict[int, list[int]] = {registration: [] for registration in _candidates(view)}
     if not shares:
         return view.owners
     vacant: list[int] = []
@@ -29,10 +29,10 @@ def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
         least.append(most.pop())
     term = max(int(unix_time), *(owner.term + 1 for owner in view.owners))
     owners = list(view.owners)
-    for life, partitions in shares.items():
+    for registration, partitions in shares.items():
         for partition in partitions:
-            if view.needs_terms or owners[partition].life != life:
-                owners[partition] = Owner(life, term)
+            if view.needs_terms or owners[partition].life != registration:
+                owners[partition] = Owner(registration, term)
     return tuple(owners)
 
 

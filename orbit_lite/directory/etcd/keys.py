@@ -85,7 +85,7 @@ NOBODY: Final = Owner(0, 0)
 
 def encode_owners(owners: Sequence[Owner]) -> bytes:
     """Return the value of the key `owners`."""
-    return dump({"partitions": [{"life": f"{life:x}", "term": term} for life, term in owners]})
+    return dump({"partitions": [{"life": f"{registration:x}", "term": term} for registration, term in owners]})
 
 
 @dataclass(frozen=True)

@@ -60,13 +60,13 @@ class Partitions:
 
     def follow(self) -> None:
         """Drop the partitions that this node has lost, and begin to rebuild those that it has got."""
-        owners, life = self._view.owners, self._session.holdings.life
-        if owners is self._owners and life == self._life:
+        owners, registration = self._view.owners, self._session.holdings.life
+        if owners is self._owners and registration == self._life:
             return
-        self._owners, self._life = owners, life
+        self._owners, self._life = owners, registration
         own: dict[Owner, list[int]] = {}
         for partition, owner in enumerate(owners):
-            if life and owner.life == life:
+            if registration and owner.life == registration:
                 own.setdefault(owner, []).append(partition)
         for owner in [owner for owner in self.tables if owner not in own]:
             del self.tables[owner]
@@ -86,9 +86,13 @@ class Partitions:
                 table.purge(partition)
                 await asyncio.sleep(0)
 
-    def node_of(self, life: int) -> NodeId | None:
+    def node_of(self, registration: int) -> NodeId | None:
         """Return the node of a life that may run actors; None for any other life."""
-        member = self._view.suspects[life][0] if life in self._view.suspects else self._view.live.get(life)
+        member = (
+            self._view.suspects[registration][0]
+            if registration in self._view.suspects
+            else self._view.live.get(registration)
+        )
         return None if member is None else member.info.id
 
     def host_of(self, actor: str, epoch: int) -> NodeId | None:
@@ -112,10 +116,10 @@ class Partitions:
         if (table := self.tables.get(self._owners[partition])) is not None and partition in table.partitions:
             table.vacate(actor, epoch)
 
-    async def report(self, owner: Owner, partitions: Sequence[int], life: int) -> AsyncGenerator[Page, None]:
+    async def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
         """See `Peer`."""
         session = self._session
-        if not await session.wait_for(lambda: session.holdings.may_report(owner, life)):
+        if not await session.wait_for(lambda: session.holdings.may_report(owner, registration)):
             raise ClusterError(f"this node has another life, or lacks term {owner.term}", code=Status.UNAVAILABLE)
         actors = session.holdings.report(set(partitions)) if partitions else []
         is_settled = self._view.is_settled
@@ -131,7 +135,7 @@ class Partitions:
         began = loop.time()
         failing: dict[int, float] = {}  # since when
         for rounds in itertools.count(1):
-            missing = [life for life in table.missing if life in view.live]
+            missing = [registration for registration in table.missing if registration in view.live]
             queue = iter(missing)
             async with asyncio.TaskGroup() as askers:
                 for _ in missing[:_FAN_OUT]:
@@ -140,17 +144,21 @@ class Partitions:
                 await self._ask(table, senior, ())  # it may be settled by now
             if table.check():
                 break
-            failing = {life: failing.get(life, loop.time()) for life in missing if life not in table.reported}
+            failing = {
+                registration: failing.get(registration, loop.time())
+                for registration in missing
+                if registration not in table.reported
+            }
             overdue = loop.time() - session.lease_duration
-            await self._eject(table, [life for life, since in failing.items() if since < overdue])
+            await self._eject(table, [registration for registration, since in failing.items() if since < overdue])
             await asyncio.sleep(session.pause(rounds))
         session.survivors = ()  # this node reaches them all
         _log.debug("= %d partitions were rebuilt in %.2f s", len(table.partitions), loop.time() - began)
 
     async def _collect(self, table: Table, queue: Iterator[int]) -> None:
-        for life in queue:
-            if (member := self._view.live.get(life)) and await self._ask(table, member, list(table.partitions)):
-                table.reported.add(life)
+        for registration in queue:
+            if (member := self._view.live.get(registration)) and await self._ask(table, member, list(table.partitions)):
+                table.reported.add(registration)
 
     async def _ask(self, table: Table, member: Member, partitions: Sequence[int]) -> bool:
         """Put a member's report into the table. Return whether it came whole."""
@@ -166,17 +174,20 @@ class Partitions:
             return False
         return True
 
-    async def _eject(self, table: Table, lives: Sequence[int]) -> None:
+    async def _eject(self, table: Table, registrations: Sequence[int]) -> None:
         """Eject nodes that reach etcd but have not answered us for a whole lease: they would block every new owner.
 
         The fault may be this node's. So most members must have answered, and it spares those that may have ejected it.
         """
-        if len(table.reported) <= len(lives):
+        if len(table.reported) <= len(registrations):
             return
-        for life in lives:
-            if life not in self._session.survivors and (member := self._view.live.get(life)) is not None:
+        for registration in registrations:
+            if (
+                registration not in self._session.survivors
+                and (member := self._view.live.get(registration)) is not None
+            ):
                 _log.warning("%s does not answer at %s, and is ejected", member.info.id, member.info.url)
                 try:
-                    await self._session.store.delete(member_key(member.info.id), life)
+                    await self._session.store.delete(member_key(member.info.id), registration)
                 except OrbitError as error:
                     _log.debug("= %s is ejected later: %s", member.info.id, error)

@@ -70,7 +70,7 @@ class Peer(Protocol):
         """Forget the actor's host, if the actor still has this epoch."""
         ...
 
-    def report(self, owner: Owner, partitions: Sequence[int], life: int) -> AsyncGenerator[Page, None]:
+    def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
         """Yield the actors that this life holds in the partitions of a new owner, in one page or more."""
         ...
 

@@ -79,8 +79,8 @@ class DirectoryPeerClient:
     async def vacate(self, actor: str, epoch: int) -> None:
         await self._stub.vacate(lite.PlacedActor(actor, epoch), timeout=self._timeout)
 
-    async def report(self, owner: Owner, partitions: Sequence[int], life: int) -> AsyncGenerator[Page, None]:
-        stream = self._stub.list_placed(lite.ListPlacedRequest(*owner, list(partitions), life))
+    async def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
+        stream = self._stub.list_placed(lite.ListPlacedRequest(*owner, list(partitions), registration))
         async with aclosing(cast("AsyncGenerator[lite.ListPlacedResponse, None]", stream)) as replies:
             while True:
                 try:

@@ -150,7 +150,7 @@ class Session:
             if isinstance(entry.content, OrbitError):
                 _log.warning("%s", entry.content, extra={"code": entry.content.orb_code})
         if self.holdings.life in self.view.suspects:
-            self._end_life("its key in the directory was deleted or replaced")
+            self._end_registration("its key in the directory was deleted or replaced")
         self._notify(gone)
 
     def _list_again(self) -> None:
@@ -196,22 +196,22 @@ class Session:
     async def _renew(self) -> None:
         loop, view = asyncio.get_running_loop(), self.view
         if waits := self._host.waits:
-            raise self._end_life(waits) if self.holdings.life else ClusterError(waits)
+            raise self._end_registration(waits) if self.holdings.life else ClusterError(waits)
         if not self.holdings.life:
-            await self._begin_life()
-        life = self.holdings.life
-        if not await self.store.renew(life):
-            raise self._end_life("its lease has expired, or was revoked")
+            await self._begin_registration()
+        registration = self.holdings.life
+        if not await self.store.renew(registration):
+            raise self._end_registration("its lease has expired, or was revoked")
         await self._await_watch()
         asked, watching, seen = loop.time(), self._watching, view.revision
         entry, revision = await self.store.read(member_key(self._host.info.id))
         if revision < seen:
             self._list_again()
             raise ClusterError(f"the directory went back from revision {seen} to {revision}: it was restored")
-        await self._write(life, entry)
+        await self._write(registration, entry)
         if not await self.wait_for(lambda: view.revision >= self._revision):
             self._list_again()
-        if self._watching is not watching or life != self.holdings.life:
+        if self._watching is not watching or registration != self.holdings.life:
             raise ClusterError("the watch on the directory or the lease ended during a renewal")
         if is_new := self.lease.permit() is None:
             try:
@@ -231,7 +231,7 @@ class Session:
         if not await self.wait_for(lambda: self._watching is not None):
             raise ClusterError(f"the members cannot be read: {self._watch_problem or 'it does not answer'}")
 
-    async def _begin_life(self) -> None:
+    async def _begin_registration(self) -> None:
         await asyncio.sleep(self.lease.vacant_from - asyncio.get_running_loop().time())
         await self._await_watch()
         self._check_storage()
@@ -269,32 +269,36 @@ class Session:
                     "in another container, start all nodes with --bind 0.0.0.0, or give each its own --advertise"
                 )
 
-    async def _write(self, life: int, entry: Entry | None) -> None:
+    async def _write(self, registration: int, entry: Entry | None) -> None:
         """Make the node's key say what the node is. entry: the key as it was just read."""
-        if life != self.holdings.life:
+        if registration != self.holdings.life:
             return
-        if entry is not None and entry.lease == life and entry.value in self._unconfirmed:
+        if entry is not None and entry.lease == registration and entry.value in self._unconfirmed:
             self._revision, self._unconfirmed = entry.revision, set()
         if not self._revision:
             self._succeed(entry)
-        elif entry is None or (entry.lease, entry.revision) != (life, self._revision):
-            raise self._end_life("its key in the directory was deleted or replaced")
+        elif entry is None or (entry.lease, entry.revision) != (registration, self._revision):
+            raise self._end_registration("its key in the directory was deleted or replaced")
         info = self._host.info
         if info.status is NodeStatus.STOPPED:  # only `leave` says that, when the actors have ended
             info = dataclasses.replace(info, status=NodeStatus.DRAINING)
-        value = self._describe(info, life)
+        value = self._describe(info, registration)
         if entry is not None and self._revision and entry.value == value:
             return
         self._unconfirmed.add(value)
-        written = await self.store.swap(member_key(info.id), 0 if entry is None else entry.revision, value, life)
+        written = await self.store.swap(
+            member_key(info.id), 0 if entry is None else entry.revision, value, registration
+        )
         if written is None:
             raise ClusterError("the key of this node changed during a renewal")
-        if life == self.holdings.life:
+        if registration == self.holdings.life:
             self._revision, self._unconfirmed = written, set()
 
-    def _describe(self, info: NodeInfo, life: int) -> bytes:
+    def _describe(self, info: NodeInfo, registration: int) -> bytes:
         storage, longest = self._host.storage, self.view.longest_lease
-        return Member(info, life, self._incarnation, self.lease_duration, self._ended, storage, longest).encode()
+        return Member(
+            info, registration, self._incarnation, self.lease_duration, self._ended, storage, longest
+        ).encode()
 
     def _succeed(self, entry: Entry | None) -> None:
         """Prepare to replace the key of an earlier process. Raises NodeSuperseded for that of a later one."""
@@ -306,13 +310,13 @@ class Session:
         elif other.incarnation > self._incarnation:
             raise NodeSuperseded(f"{other.info.id} was started again at {other.info.url}")
 
-    def _end_life(self, reason: str) -> ClusterError:
+    def _end_registration(self, reason: str) -> ClusterError:
         self.problem = f"this node is no member any more: {reason}"
         self.lease.lose()
-        self._drop_life()
+        self._drop_registration()
         return ClusterError(self.problem)
 
-    def _drop_life(self) -> None:
+    def _drop_registration(self) -> None:
         if self._revision:
             self._ended = self.holdings.life
         self._revision, self._unconfirmed = 0, set()
@@ -325,23 +329,23 @@ class Session:
         self.leases_lost += 1
         self.survivors = tuple(self.view.live)
         self.problem = gil_problem() or self.problem or "the directory did not confirm this node's registration in time"
-        self._drop_life()
+        self._drop_registration()
         _log.error("the lease of %s is over, and its actors end: %s", self._host.info.id, self.problem)
         self._lost(left)
 
     async def leave(self) -> None:
         """Say goodbye, so that nobody waits a lease. All actors must have ended. Raises OrbitError."""
-        life = self.holdings.life
+        registration = self.holdings.life
         info = dataclasses.replace(self._host.info, status=NodeStatus.STOPPED)
-        goodbye, key = self._describe(info, life), member_key(info.id)
+        goodbye, key = self._describe(info, registration), member_key(info.id)
         self.problem = "this node has left its cluster"
         self.lease.end()
-        self._drop_life()
-        if life:
-            while (entry := (await self.store.read(key))[0]) is not None and entry.lease == life:
-                if await self.store.swap(key, entry.revision, goodbye, life) is not None:
+        self._drop_registration()
+        if registration:
+            while (entry := (await self.store.read(key))[0]) is not None and entry.lease == registration:
+                if await self.store.swap(key, entry.revision, goodbye, registration) is not None:
                     break  # else a write of the cancelled renewal came first
-            await self.store.delete(key, life)
+            await self.store.delete(key, registration)
 
     # ------------------------------------------------------------ the partitions
 

@@ -45,16 +45,20 @@ class Table:
         if not self.is_complete:
             if self._listings != view.listings:
                 self._listings, self.missing = view.listings, [*view.live, *view.suspects]
-            self.missing = [life for life in self.missing if life not in self.reported and view.may_run(life)]
+            self.missing = [
+                registration
+                for registration in self.missing
+                if registration not in self.reported and view.may_run(registration)
+            ]
             self.is_complete = not self.missing and view.blind_until is None
         return self.is_complete
 
-    def take(self, life: int, page: Page) -> None:
+    def take(self, registration: int, page: Page) -> None:
         """Take a page of a report. Add the life to `reported` after its last page."""
         for actor, epoch in page.actors:
             entries = self.partitions.get(partition_of(actor))
             if entries is not None and epoch > entries.get(actor, (0, 0))[1]:
-                entries[actor] = life, epoch
+                entries[actor] = registration, epoch
         if page.is_settled:
             self._view.vouch(self.owner.term)
 
@@ -62,7 +66,7 @@ class Table:
     def waits(self) -> str:
         """Why the table is not complete."""
         view = self._view
-        if silent := [view.live[life].info for life in self.missing if life in view.live]:
+        if silent := [view.live[registration].info for registration in self.missing if registration in view.live]:
             names = ", ".join(f"{info.id} at {info.url}" for info in silent[:_NAMED])
             others = " and others" if len(silent) > _NAMED else ""
             return f"it waits until it reaches {names}{others}, and learns which actors they run"
@@ -76,14 +80,16 @@ class Table:
         Only the chosen host makes an entry, by asking itself. So a call that never reaches it leaves nothing behind.
         """
         view, entries = self._view, self.partitions[partition_of(actor)]
-        life = entries.get(actor, (0, 0))[0]
-        if life in view.suspects:
-            return Answer(waits=f"{view.suspects[life][0].info.id} fell silent, and may run it for one more lease")
-        if life in view.live and life != asker:
-            return Answer(life)
+        registration = entries.get(actor, (0, 0))[0]
+        if registration in view.suspects:
+            return Answer(
+                waits=f"{view.suspects[registration][0].info.id} fell silent, and may run it for one more lease"
+            )
+        if registration in view.live and registration != asker:
+            return Answer(registration)
         if not self.is_complete:
             return Answer(waits=self.waits)
-        if life not in view.live:
+        if registration not in view.live:
             reference = actor_from_text(actor)
             chosen = self._placement.place(reference, view.hosts_of(reference.addressable_type))
             if chosen is None or (host := view.member(chosen)) is None:
@@ -107,7 +113,7 @@ class Table:
     def purge(self, partition: int) -> None:
         """Free the entries of lives that have ended."""
         entries, may_run = self.partitions.get(partition, {}), self._view.may_run
-        for actor in [actor for actor, (life, _) in entries.items() if not may_run(life)]:
+        for actor in [actor for actor, (registration, _) in entries.items() if not may_run(registration)]:
             del entries[actor]
 
 
@@ -119,8 +125,8 @@ class Holding(NamedTuple):
 class Holdings:
     """The actors that one life may run."""
 
-    def __init__(self, life: int, view: View) -> None:
-        self.life = life
+    def __init__(self, registration: int, view: View) -> None:
+        self.life = registration
         self.actors: dict[AddressableReference, Holding] = {}
         self._view = view
 
@@ -129,9 +135,9 @@ class Holdings:
         if self._view.owners[partition] == owner:
             self.actors[reference] = Holding(epoch, partition)
 
-    def may_report(self, owner: Owner, life: int) -> bool:
+    def may_report(self, owner: Owner, registration: int) -> bool:
         """Return whether the question is for this life, and `accept` refuses the grants of the owners before."""
-        return life == self.life and owner in self._view.owners
+        return registration == self.life and owner in self._view.owners
 
     def report(self, partitions: Container[int]) -> list[tuple[AddressableReference, int]]:
         """Return the actors in the partitions, with their epochs."""

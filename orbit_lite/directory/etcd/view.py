@@ -120,8 +120,8 @@ class View:
         """
         if self.blind_until is not None and self.blind_until <= moment:
             self.blind_until = None
-        for life in [life for life, (_, until) in self.suspects.items() if until <= moment]:
-            del self.suspects[life]
+        for registration in [registration for registration, (_, until) in self.suspects.items() if until <= moment]:
+            del self.suspects[registration]
             self.endings += 1
         if self.longest_lease > self._lease_duration and self.is_settled:
             self.longest_lease = max([self._lease_duration, *(member.lease_duration for member in self.live.values())])
@@ -151,9 +151,9 @@ class View:
         """The number of partitions whose owner is no member."""
         return sum(owner.life not in self.live for owner in self.owners)
 
-    def may_run(self, life: int) -> bool:
+    def may_run(self, registration: int) -> bool:
         """Return whether a life that was a member may still run actors."""
-        return life in self.live or life in self.suspects
+        return registration in self.live or registration in self.suspects
 
     def member(self, node_id: NodeId) -> Member | None:
         """Return the present life of a node."""

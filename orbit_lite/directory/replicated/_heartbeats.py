@@ -120,8 +120,8 @@ class Heartbeats:
             if record is None:
                 self._witness.forget(node_id)
             else:
-                life = Renew(node_id, record.incarnation)
-                self._witness.renew(life, record.register, self._now(), is_current=False)
+                request = Renew(node_id, record.incarnation)
+                self._witness.renew(request, record.register, self._now(), is_current=False)
 
     # ------------------------------------------------------------ as a node
 

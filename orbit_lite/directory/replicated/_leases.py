@@ -60,7 +60,7 @@ BEATS: Final = 5
 _HEADROOM: Final = 2.5
 _MEMORY: Final = 300.0
 #: Lives of one node that a witness tells apart.
-_LIVES: Final = 4
+_KEPT_REGISTRATIONS: Final = 4
 
 #: Tags of a registration: the lease in milliseconds; the leader's suspicion; the actors that stay after the expiry.
 _TAGS = _LENGTH, _SUSPECTED, _HELD = "orbit.lease", "orbit.suspected", "orbit.held"
@@ -232,10 +232,10 @@ class Witness:
         """Return `Answer.silence`. is_current: the replica has all that was committed before this process began."""
         if known is not None and (known.incarnation, is_suspected(known)) > (request.incarnation, False):
             return None
-        lives = self._heard.setdefault(request.node_id, {})
-        lives[request.incarnation] = now
-        if len(lives) > _LIVES:
-            self._forgotten = max(self._forgotten, lives.pop(min(lives, key=lives.__getitem__)))
+        heard = self._heard.setdefault(request.node_id, {})
+        heard[request.incarnation] = now
+        if len(heard) > _KEPT_REGISTRATIONS:
+            self._forgotten = max(self._forgotten, heard.pop(min(heard, key=heard.__getitem__)))
         return 0.0 if is_current else None
 
     def testify(self, request: Testify, known: Register | None, now: float) -> float | None:

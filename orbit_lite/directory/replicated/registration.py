@@ -97,7 +97,7 @@ class Registration:
         self._grace = grace
         self._ask = ask
         self._read = read
-        self._asked_life: int | None = None  # the incarnation of the latest registration that was sent
+        self._asked_incarnation: int | None = None  # the incarnation of the latest registration that was sent
         self._machine = machine
         self._revision = 0
         self._lease_duration = lease_duration
@@ -173,7 +173,7 @@ class Registration:
                     await self._await_support()
             asked = asyncio.get_running_loop().time()
             register = self._prepare(info := self.info or info, asked)
-            self._asked_life = register.incarnation
+            self._asked_incarnation = register.incarnation
             reply = await self._ask(register, timeout=self._request_timeout)
             match reply:
                 case Registered() if info.status is NodeStatus.STOPPED:
@@ -201,8 +201,8 @@ class Registration:
             if self._read is not None:
                 await self._read(self._request_timeout)
         except OrbitError:
-            if self._asked_life == self.incarnation:  # it may be registered, and its heartbeats would keep it so
-                self._begin_life()
+            if self._asked_incarnation == self.incarnation:  # it may be registered, and its heartbeats would keep it so
+                self._begin_registration()
             raise
         self.is_catching_up = False
         self.has_caught_up = True
@@ -216,7 +216,7 @@ class Registration:
         self.lease.lose()
         self._revise()
         goodbye = Register(info, self.incarnation, self._revision, int(self._lease_duration * 1000))
-        self._begin_life()
+        self._begin_registration()
         await asyncio.sleep(self.lease.vacant_from - asyncio.get_running_loop().time())
         return goodbye
 
@@ -234,7 +234,7 @@ class Registration:
         """Return the next registration. It may take effect at any time, so count with whatever it shortens."""
         if (known := self._suspicion()) is not None:
             if known.info.status is NodeStatus.STOPPED and not self.has_lease:  # it expired before it had a lease
-                self._begin_life()
+                self._begin_registration()
             elif known.revision > self._revision:
                 self._revise()
         length = math.inf if info.status is NodeStatus.STOPPED else self._wanted
@@ -330,7 +330,7 @@ class Registration:
         if self.lease.ends > -math.inf:  # only a registration starts a lease
             self.lease.end_at(min(self._logged_until, self._supported_until))
 
-    def _begin_life(self) -> None:
+    def _begin_registration(self) -> None:
         self.incarnation += 1
         self.support = Support()
         self._renew.set()
@@ -341,7 +341,7 @@ class Registration:
             return
         left = 0.0 if self.failure else left
         self.lease.vacant_from = max(self.lease.vacant_from, self.promised + self._grace)
-        self._begin_life()
+        self._begin_registration()
         level = logging.ERROR if self.info.capabilities.addressable_types else logging.DEBUG
         _log.log(level, "the lease of %s is over: its actors may live elsewhere in %.1f s", self.info.id, left)
         if self.on_lease_lost is not None:
