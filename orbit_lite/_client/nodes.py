@@ -35,7 +35,7 @@ from orbit_lite.errors import (
     quote,
 )
 from orbit_lite.model import AddressableReference, Attempt
-from orbit_lite.model._formats import MARK_TAG, TO_METADATA
+from orbit_lite.model._formats import MEMBERSHIP_TAG, TO_METADATA
 from orbit_lite.model._retries import Caller, Retries
 from orbit_lite.rpc import (
     ConnectionPool,
@@ -235,7 +235,7 @@ class Nodes:
         try:
             with suppress(Unimplemented):  # an early release
                 answer = await describe(self.pool, entrance.peer.url, self._patience, node_id)
-                home.mark = answer.tags.get(MARK_TAG, "")
+                home.mark = answer.tags.get(MEMBERSHIP_TAG, "")
         except OrbitError:
             return False
         if self._entrance(home.endpoint) is None:

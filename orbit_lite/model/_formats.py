@@ -34,7 +34,7 @@ RECEIPTS_TAG = "orbit-lite.receipts"
 STEPS_VERSION = 5
 STEPS_TAG = "orbit-lite.steps"
 #: The tag with the mark of a member's process; see `services.actors._marks`.
-MARK_TAG = "orbit-lite.mark"
+MEMBERSHIP_TAG = "orbit-lite.mark"
 #: The metadata of a call with its receiver's mark.
 TO_METADATA = "orbit-to"
 

@@ -17,7 +17,7 @@ from orbit_lite._admin.status.reports import Announcement
 from orbit_lite.actors import ActorRegistry, ActorSystem
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import NodeCapabilities, NodeId, NodeInfo, NodeStatus
-from orbit_lite.model._formats import MARK_TAG, RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
+from orbit_lite.model._formats import MEMBERSHIP_TAG, RECEIPTS_TAG, STEPS_TAG, STEPS_VERSION, allowed_version
 from orbit_lite.model.shards import shard_tags
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool
@@ -114,7 +114,7 @@ class LocalNode:
         if self.config.state is not None:
             tags[SAVES_TAG] = "yes" if self._can_save else "no"
         if self._mark:
-            tags[MARK_TAG] = self._mark
+            tags[MEMBERSHIP_TAG] = self._mark
         tags |= schedule_tags(self.registry._workflows.schedules)
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])

@@ -12,7 +12,7 @@ from orbit_lite._admin.status.client import AdminClient
 from orbit_lite._admin.status.diagnosis import DiagnosisClient, Examination
 from orbit_lite.errors import OrbitError, quote
 from orbit_lite.model import NodeStatus
-from orbit_lite.model._formats import MARK_TAG
+from orbit_lite.model._formats import MEMBERSHIP_TAG
 from orbit_lite.rpc import Channel, Unimplemented
 from orbit_lite.services import RaftAdminClient
 from orbit_lite.services._remote import Remote
@@ -35,7 +35,7 @@ async def visit_all(node: Remote) -> list[Patient]:
     if patients[0].raft is not None:
         return patients
     # Without Raft, nothing depends on the return of a node that has stopped properly, or that a directory has dropped.
-    has_directory = MARK_TAG in views[0].node.capabilities.tags
+    has_directory = MEMBERSHIP_TAG in views[0].node.capabilities.tags
     staying = []
     for patient, view in zip(patients, views, strict=True):
         is_dropped = has_directory and not view.reachable and patient.examination is None

@@ -25,7 +25,7 @@ from orbit_lite.directory.questions import Questions
 from orbit_lite.directory.replicated.directory import PlacementUnavailable
 from orbit_lite.errors import AddressableNotFound, NodeNotFound, OrbitError, OverloadedError, quote
 from orbit_lite.model import AddressableReference, NodeId, NodeStatus, NodeView
-from orbit_lite.model._formats import MARK_TAG
+from orbit_lite.model._formats import MEMBERSHIP_TAG
 from orbit_lite.telemetry import Sample
 
 __all__ = ["EtcdDirectory"]
@@ -313,10 +313,14 @@ class EtcdDirectory:
         The keys may be a copy, whose members run another cluster. Those refuse this node's mark, but earlier releases
         know no marks. The keys of a copy expire within a lease, and a member that vouches proves that they are none.
         """
-        if self._was_settled or self._view.blind_until is None or MARK_TAG not in self._host.info.capabilities.tags:
+        if (
+            self._was_settled
+            or self._view.blind_until is None
+            or MEMBERSHIP_TAG not in self._host.info.capabilities.tags
+        ):
             return ""
         for member in self._view.live.values():
-            if MARK_TAG not in member.info.capabilities.tags:
+            if MEMBERSHIP_TAG not in member.info.capabilities.tags:
                 return f"{member.info.id} runs an earlier release, and has not shown yet that it uses this directory"
         return ""
 

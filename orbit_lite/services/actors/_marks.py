@@ -22,7 +22,7 @@ from typing import Any, Final
 
 from orbit_lite.errors import ClusterError, ConfigurationError, ParseError, Status
 from orbit_lite.model import NodeId, NodeInfo, NodeView
-from orbit_lite.model._formats import MARK_TAG, TO_METADATA
+from orbit_lite.model._formats import MEMBERSHIP_TAG, TO_METADATA
 from orbit_lite.model.shards import read_ports
 from orbit_lite.rpc import Endpoint, Metadata, ServerCall
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
@@ -54,7 +54,7 @@ class Marks:
 
     def marked(self, node: NodeInfo) -> NodeInfo:
         """Return a member with its mark among its tags, for a shard: only shard 0 knows the founding."""
-        tags = {MARK_TAG: self.founding(), **node.capabilities.tags}
+        tags = {MEMBERSHIP_TAG: self.founding(), **node.capabilities.tags}
         return replace(node, capabilities=replace(node.capabilities, tags=tags))
 
     def update(self) -> None:
@@ -62,7 +62,7 @@ class Marks:
         founding = self.founding()
         # Of two members at one address, the running one counts.
         nodes = [view.node for view in sorted(self._members(), key=lambda view: view.reachable)]
-        self._by_node = {node.id: node.capabilities.tags.get(MARK_TAG, founding) for node in nodes}
+        self._by_node = {node.id: node.capabilities.tags.get(MEMBERSHIP_TAG, founding) for node in nodes}
         self._by_address = {address: self._by_node[node.id] for node in nodes for address in _addresses(node)}
         self._own = sorted({self._by_node.get(self._node_id, ""), founding} - {""})
         self._known = {*self._by_node.values(), founding}

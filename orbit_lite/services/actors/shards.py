@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from orbit_lite.errors import OrbitError, ParseError, quote
 from orbit_lite.model import NodeId, NodeResolver
-from orbit_lite.model._formats import MARK_TAG
+from orbit_lite.model._formats import MEMBERSHIP_TAG
 from orbit_lite.model.shards import MAX_SHARDS, node_of, shard_id, shard_tags
 from orbit_lite.rpc import ConnectionPool, ServerCall
 from orbit_lite.rpc.server.routes import Servable
@@ -49,7 +49,7 @@ class ShardsService(lite.ShardsBase):
         is_gone = self._is_gone(node_of(NodeId.parse(about) if about else self._shard))
         tags = shard_tags(self._ports)
         if about and self._mark_of is not None:
-            tags[MARK_TAG] = self._mark_of(node_of(NodeId.parse(about)))
+            tags[MEMBERSHIP_TAG] = self._mark_of(node_of(NodeId.parse(about)))
         return lite.ShardDescription(str(self._shard), tags, is_gone is not None, bool(is_gone), self._is_cut_off())
 
 
