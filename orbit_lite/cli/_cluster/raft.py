@@ -90,8 +90,6 @@ def _document(report: RaftReport) -> Json:
 
 
 def _print(report: RaftReport) -> None:
-    from orbit_lite.raft.core.status import describe_stall
-
     pairs: list[tuple[str, object]] = [
         ("node", report.node_id),
         ("cluster", report.cluster_id),
@@ -105,7 +103,11 @@ def _print(report: RaftReport) -> None:
     pairs += [("waits", report.waits)] if report.waits else []
     pairs += [("fault", report.fault)] if report.fault else []
     pairs += [("no vote", member.why_no_vote) for member in report.members if member.why_no_vote]
-    pairs += [("stalled", describe_stall(member.node_id, member.stall)) for member in report.members if member.stall]
+    pairs += [
+        ("stalled", f"{member.node_id} answers heartbeats, but has taken no entries for {member.stall:.0f} s")
+        for member in report.members
+        if member.stall
+    ]
     print_pairs(pairs)
     print()
     print_table(
