@@ -23,7 +23,7 @@ from orbit_lite._actors.definition import (
     definition_of,
     share_upgrades,
 )
-from orbit_lite._actors.indexes.fields import Indexes, check_marks
+from orbit_lite._actors.indexes.fields import Indexes, check_index_annotations
 from orbit_lite._actors.queues.declaring import QUEUE_TYPE
 from orbit_lite._actors.state import StateType, Upgrade, state_type
 from orbit_lite._actors.workflows.catalog import WorkflowCatalog
@@ -256,7 +256,7 @@ class ActorRegistry:
         known = self.get(actor_type.name)
         if known is None:
             known = actor_type.registered(given)
-            check_marks(cls, [collection.name for collection in declare_collections(cls)])
+            check_index_annotations(cls, [collection.name for collection in declare_collections(cls)])
             indexes = None if known.state is None else Indexes(cls, known.state)
             schedules, queues = self._workflows.declared_by(known)
             if tell is not None:

@@ -39,7 +39,7 @@ from orbit_lite.errors import ConfigurationError, InvalidQuery, OrbitError, quot
 from orbit_lite.model._limits import LONGEST_INDEX_KEY
 from orbit_lite.model._rows import IndexKey
 
-__all__ = ["WHOLE", "Field", "Indexed", "Indexes", "Unique", "check_marks", "shortened"]
+__all__ = ["WHOLE", "Field", "Indexed", "Indexes", "Unique", "check_index_annotations", "shortened"]
 
 #: An index holds keys of up to this many bytes whole. Of a longer one, it holds that many and a digest.
 WHOLE: Final = LONGEST_INDEX_KEY - 32
@@ -97,23 +97,23 @@ class Indexes:
         self.upgrades = states.upgrades or tuple(chain.from_iterable(owners_of(states.cls).values()))
         self.fields = tuple(self._indexed())
         self.has_unique = any(field.is_unique for field in self.fields)
-        self.mark = ""
+        self.version_index = ""
         if self.fields and (self.upgrades or not all(field.default for field in self.fields)):
             names = " ".join(sorted([field.index for field in self.fields]))
-            self.mark = _index_name(max(self.fields, key=lambda field: field.is_unique).name, names)
-        self.origin = "origin/upgrades" if self.mark and self.upgrades else ""
+            self.version_index = _index_name(max(self.fields, key=lambda field: field.is_unique).name, names)
+        self.origin = "origin/upgrades" if self.version_index and self.upgrades else ""
 
     def _indexed(self) -> Iterator[Field]:
         cls = self.states.cls
         defaults = {field.name: field.default for field in fields_of(cls)} if self.annotations else {}
         for name, annotation in self.annotations.items():
             try:
-                if not (marks := list(_marks(annotation, [cls]))):
+                if not (kinds := list(_index_kinds(annotation, [cls]))):
                     continue
                 keys = keys_of(annotation)
             except ConfigurationError as error:
                 raise ConfigurationError(f"{cls.__name__}.{name} cannot be indexed: {error.message}") from error
-            is_unique, default = Unique in marks, _default_key(keys, defaults[name])
+            is_unique, default = Unique in kinds, _default_key(keys, defaults[name])
             index = _index_name(name, f"{keys.shape} {is_unique} {len(self.upgrades)} {default.hex()}")
             yield Field(name, annotation, keys, index, is_unique, default)
 
@@ -185,7 +185,7 @@ def _index_name(field: str, meaning: str) -> str:
     return f"{field}/{hashlib.sha256(meaning.encode()).hexdigest()[:8]}"
 
 
-def check_marks(actor: type, collections: Container[str]) -> None:
+def check_index_annotations(actor: type, collections: Container[str]) -> None:
     """Raise ConfigurationError for a mark on an actor's own attribute, and warn of one in a collection's values."""
     for name in dict.fromkeys(name for base in actor.__mro__ for name in annotations_of(base)):
         problem = f"{actor.__name__}.{name}: Indexed and Unique work only on the fields of the state"
@@ -193,16 +193,16 @@ def check_marks(actor: type, collections: Container[str]) -> None:
             hint = hint_of(actor, name, include_extras=True)
         except Exception:  # noqa: BLE001, S112  # the annotations of plain attributes may be anything
             continue
-        if get_origin(hint) is Annotated and _own_marks(hint):
+        if get_origin(hint) is Annotated and _own_index_kinds(hint):
             raise ConfigurationError(problem)
         try:
             if name in collections:
-                list(_marks(hint, []))
+                list(_index_kinds(hint, []))
         except ConfigurationError:  # no refusal, since the class of the values may be another actor's state
             warnings.warn(f"{problem}, so they have no effect on its items", stacklevel=2)
 
 
-def _own_marks(annotated: Any) -> list[type]:
+def _own_index_kinds(annotated: Any) -> list[type]:
     classes = [remark if isinstance(remark, type) else type(remark) for remark in annotated.__metadata__]
     return [Unique if issubclass(cls, Unique) else Indexed for cls in classes if issubclass(cls, Indexed)]
 
@@ -228,14 +228,14 @@ def _annotations(state: Any) -> Iterator[tuple[str, Any]]:
                 yield name, hint_of(state, name, types.get(name) or Any, include_extras=True)
 
 
-def _marks(annotation: Any, seen: list[Any]) -> Iterator[type]:
+def _index_kinds(annotation: Any, seen: list[Any]) -> Iterator[type]:
     """Yield the marks of a field. seen: the classes and aliases around it. Raises ConfigurationError for inner ones."""
     origin, parts = get_origin(annotation) or annotation, get_args(annotation)
     if origin is Literal or (isinstance(origin, type) and codec_of(origin)) or any(origin is known for known in seen):
         return
     is_inside = False
     if origin is Annotated:
-        yield from _own_marks(annotation)
+        yield from _own_index_kinds(annotation)
         parts = parts[:1]
     elif isinstance(annotation, NewType):
         parts = (annotation.__supertype__,)
@@ -247,10 +247,10 @@ def _marks(annotation: Any, seen: list[Any]) -> Iterator[type]:
             seen.append(origin)
             parts = (*parts, *_inner(annotation, origin))
     for part in parts:
-        for mark in _marks(part, seen):
+        for kind in _index_kinds(part, seen):
             if is_inside:
-                raise ConfigurationError(f"{mark.__name__} stands inside its type; mark a field of the state itself")
-            yield mark
+                raise ConfigurationError(f"{kind.__name__} stands inside its type; mark a field of the state itself")
+            yield kind
 
 
 def _inner(annotation: Any, cls: type) -> Iterator[Any]:

@@ -47,7 +47,7 @@ class Filler:
         self.indexes = indexes
         self.lacked: Sequence[Field] = indexes.fields
         self.problem = ""
-        self.unchecked = [indexes.mark] if indexes.mark else []
+        self.unchecked = [indexes.version_index] if indexes.version_index else []
         self._records = records
         self._type = actor_type
         self._code: bytes | None = None  # the fingerprint of the upgrades during a pass
@@ -68,10 +68,11 @@ class Filler:
                 if await self.look():
                     pause = _FIRST_PAUSE if await self._pass(self.unchecked) else pause
                     await self.look()
-                elif self.indexes.mark and now() > checked + _LONGEST_PAUSE:  # another class may have come and gone
+                elif self.indexes.version_index and now() > checked + _LONGEST_PAUSE:
+                    # Another version of the class may have been deployed and removed since the last check.
                     checked = now()
                     if not await self._has_same_origin():
-                        await self._pass([self.indexes.mark])
+                        await self._pass([self.indexes.version_index])
                 await self._report()
             except OrbitError as error:
                 pause = min(pause, 10 * _FIRST_PAUSE)
@@ -100,7 +101,7 @@ class Filler:
 
     async def _has_same_origin(self) -> bool:
         """Return whether all keys that come from upgrades surely come from those of this node."""
-        origin, code = self.indexes.origin, fingerprint(self.indexes.upgrades, self.indexes.mark)
+        origin, code = self.indexes.origin, fingerprint(self.indexes.upgrades, self.indexes.version_index)
         if not origin or code is None:
             return False
         others = [ScanIndex(self._type, origin, *ends, limit=1) for ends in [(b"", code), (code + b"\0", None)]]
@@ -123,16 +124,16 @@ class Filler:
             _log.warning("the indexes of %s cannot be filled: %s", self._type, problem)
         self.problem = problem
 
-    async def _pass(self, mark: list[str]) -> bool:
+    async def _pass(self, unchecked: list[str]) -> bool:
         """Go through the actors that lack an index or this mark once. Return whether any were filled."""
         for field in self.lacked:
             if field not in self._filling:
                 self._filling[field] = None
                 _log.info("the index of %s on %s is being filled", self._type, field.name)
-        self._code = fingerprint(self.indexes.upgrades, self.indexes.mark)
-        names = [*mark, *(field.index for field in self.lacked)]
+        self._code = fingerprint(self.indexes.upgrades, self.indexes.version_index)
+        names = [*unchecked, *(field.index for field in self.lacked)]
         page = await self._lacking(names, None)
-        if page.has_more and not mark:  # another node may be at work
+        if page.has_more and not unchecked:  # another node may be at work
             await asyncio.sleep(_WATCH * random.random())
             if (await self._lacking(names, None)).actors[:1] != page.actors[:1]:
                 return True
@@ -144,7 +145,7 @@ class Filler:
                 problem, is_right = problem or outcome[0], is_right and outcome[1]
             has_filled |= not problem
             page = await self._lacking(names, page.actors[-1].actor) if page.has_more else ActorPage(())
-        self.unchecked = [] if is_right else mark
+        self.unchecked = [] if is_right else unchecked
         self._note(problem)
         return has_filled
 
@@ -164,11 +165,11 @@ class Filler:
                 held |= keys
         else:
             keys, problem = {}, ""
-            life = await self._records.claim(saved.actor) if record == saved.state else None  # else it is prepared
-            if life is not None and life.state == record:
+            claim = await self._records.claim(saved.actor) if record == saved.state else None  # else it is prepared
+            if claim is not None and claim.state == record:
                 keys, problem = self._keys(saved.actor, record := indexes.lasting(record))
                 new = [IndexKey(*entry) for entry in keys.items()]
-                save = Change(saved.actor, life.epoch, life.version, life.version + 1, record, index_keys=new)
+                save = Change(saved.actor, claim.epoch, claim.version, claim.version + 1, record, index_keys=new)
                 held = keys if await self._commit(save) else held
         return problem, all(held.get(field.index) in (None, keys.get(field.index)) for field in indexes.fields)
 
@@ -190,8 +191,8 @@ class Filler:
         with suppress(OrbitError):
             found = zip(indexes.fields, indexes.keys_in(record, indexes.fields), strict=True)
             keys |= {field.index: shortened(key) for field, key in found}
-            if indexes.mark and indexes.is_upgraded(record):
-                keys |= dict.fromkeys(filter(None, [indexes.mark, indexes.origin]))
+            if indexes.version_index and indexes.is_upgraded(record):
+                keys |= dict.fromkeys(filter(None, [indexes.version_index, indexes.origin]))
             return keys, ""
         for field in indexes.fields:  # a field that does not load must not keep the other indexes incomplete
             try:
@@ -240,27 +241,31 @@ class ActorKeys:
         """Return the keys for a change to this state. Only a value that the change takes is checked for uniqueness."""
         keys = self._plain(written)
         if not self._indexes.has_unique:
-            return self.marked(keys)
+            return self.with_version_index(keys)
         if self._saved is None:
             self._saved, self._record = () if self._record is None else self._plain(self._record), None
         keys = [
             IndexKey(key.name, key.key, True) if field.is_unique and key.key != NONE and key not in self._saved else key
             for field, key in zip(self._indexes.fields, keys, strict=False)
         ]
-        return self.marked(keys)
+        return self.with_version_index(keys)
 
-    def marked(self, keys: Sequence[IndexKey]) -> Sequence[IndexKey]:
+    def with_version_index(self, keys: Sequence[IndexKey]) -> Sequence[IndexKey]:
         """Return the keys of a change with the mark.
 
         Until this node has checked the actors without it, a unique value takes a unique key there, too. The store
         refuses that while there are such actors.
         """
-        if not (mark := self._indexes.mark) or not keys:
+        if not (version_index := self._indexes.version_index) or not keys:
             return keys
         origin = self._indexes.origin
-        keys = [key for key in keys if key.name not in (mark, origin)] + [IndexKey(origin, None)] * bool(origin)
+        keys = [key for key in keys if key.name not in (version_index, origin)]
+        keys += [IndexKey(origin, None)] * bool(origin)
         taken = [key for key in keys if key.is_unique or key.is_reserved] if self.filler.unchecked else None
-        return [*keys, IndexKey(mark, hashlib.sha256(repr(taken).encode()).digest() if taken else None, bool(taken))]
+        return [
+            *keys,
+            IndexKey(version_index, hashlib.sha256(repr(taken).encode()).digest() if taken else None, bool(taken)),
+        ]
 
     def _plain(self, written: bytes) -> Sequence[IndexKey]:
         if written != self._known[0]:

@@ -102,7 +102,8 @@ class Commits:
                     raise IndexNotReady(error.message + problem) from None
             await asyncio.sleep(pause)
             pause = min(2 * pause, _MAX_PAUSE)
-            commit = self._records.commit(ChangeSet((replace(change, index_keys=keys.marked(change.index_keys)),)))
+            index_keys = keys.with_version_index(change.index_keys)
+            commit = self._records.commit(ChangeSet((replace(change, index_keys=index_keys),)))
         return await commit
 
     def accept(self, change: Change) -> None:

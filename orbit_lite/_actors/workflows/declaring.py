@@ -28,7 +28,7 @@ __all__ = ["OWNER", "adopt_workflows", "is_workflow", "keep_of", "workflow", "wo
 
 _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-_MARK = "__orbit_workflow__"
+_KEEP_ATTRIBUTE = "__orbit_workflow__"
 #: The attribute of a workflow that has its `every` and its `zone`, if it has either.
 SCHEDULE = "__orbit_schedule__"
 #: The attribute that tells one use of `@workflow` from all others. Copies and decorators keep it.
@@ -97,7 +97,7 @@ def workflow(
         return await call_workflow(declaration, partial(function, *args, **named))
 
     setattr(in_workflow, DECLARATION, declaration)
-    setattr(in_workflow, _MARK, seconds)
+    setattr(in_workflow, _KEEP_ATTRIBUTE, seconds)
     setattr(in_workflow, MAKE_STUB, make_stub)
     setattr(in_workflow, TAKES_KEYWORDS, True)
     setattr(in_workflow, QUEUE, queue)
@@ -108,7 +108,7 @@ def workflow(
 
 def is_workflow(function: object) -> bool:
     """Return whether a method, or a proxy's stub for it, is a workflow."""
-    return hasattr(function, _MARK)
+    return hasattr(function, _KEEP_ATTRIBUTE)
 
 
 def adopt_workflows(cls: type, functions: Iterable[tuple[str, FunctionType]]) -> None:
@@ -125,7 +125,7 @@ def adopt_workflows(cls: type, functions: Iterable[tuple[str, FunctionType]]) ->
 
 def keep_of(method: Method | None) -> float:
     """Return the seconds for which the ended runs of a workflow are kept. method: None if the class has lost it."""
-    return _KEEP if method is None else cast(float, getattr(method.function, _MARK, _KEEP))
+    return _KEEP if method is None else cast(float, getattr(method.function, _KEEP_ATTRIBUTE, _KEEP))
 
 
 def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method]:

@@ -65,8 +65,8 @@ _MAX_REPEATS: Final = 4
 def start_id(call_id: str, method: str, run_id: str | None, arguments: str) -> str:
     """Return the id of the call that starts a run under the same idempotency key as a `keyed_id`."""
     arguments, _ = split_stamps(arguments)
-    mark, _, _ = call_id.partition(":")
-    return f"{mark}:" + call_digest(f"{method}$start", f"[{json.dumps(run_id)},{arguments}]")
+    prefix, _, _ = call_id.partition(":")
+    return f"{prefix}:" + call_digest(f"{method}$start", f"[{json.dumps(run_id)},{arguments}]")
 
 
 def failure_of(view: RunView, errors: Sequence[type[Exception]]) -> BaseException:

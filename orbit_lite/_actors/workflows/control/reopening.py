@@ -43,7 +43,7 @@ def locate_failure(run: RunRow, rows: Sequence[StepRow], replay: Replay) -> None
         request.identify(row)
     if not run.failed_at:  # release 0.2.0 has not saved it
         if error is not None:
-            replay.mark_failure(run, error)
+            replay.note_failure(run, error)
         elif all(row.status is StepState.COMPLETED for row in unasked):  # the corrected code cleans nothing up
             run.failed_at = 1 + min((row.number for row in unasked), default=replay.timeline.position)
 

@@ -175,7 +175,7 @@ class Ending:
                 run.problem = ""
                 run.stamp = "" if replay.method.result is None else replay.method.result.stamp()
                 return None
-        replay.mark_failure(run, error)
+        replay.note_failure(run, error)
         advice = advice_for(error, replay.method.function.__module__, replay.results.raised)
         replay.results.reveal_causes()
         failed = method_failed(self._host.cell.actor_type, self._host.reference, run.method, error, run_id=run.id)

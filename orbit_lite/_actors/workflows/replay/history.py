@@ -333,10 +333,10 @@ class History:
             if len(group) > 1:
                 group.sort(key=_order)
                 rows.sort(key=_order)
-                for mark in (attrgetter("task"), self._detail):  # sorting is stable, so the last mark counts most
-                    if sorted(map(mark, group)) == sorted(map(mark, rows)):
-                        group.sort(key=mark)
-                        rows.sort(key=mark)
+                for criterion in (attrgetter("task"), self._detail):  # sorting is stable: the last one counts most
+                    if sorted(map(criterion, group)) == sorted(map(criterion, rows)):
+                        group.sort(key=criterion)
+                        rows.sort(key=criterion)
             for request, row in zip(group, rows, strict=True):
                 self._take(matches, request, row)
 

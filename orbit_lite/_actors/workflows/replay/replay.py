@@ -430,7 +430,7 @@ class Replay:
             error = error.exceptions[0]
         return error.args[0] if isinstance(error, StartOver) else None
 
-    def mark_failure(self, run: RunRow, error: BaseException) -> None:
+    def note_failure(self, run: RunRow, error: BaseException) -> None:
         """Put into a run's row where the failure began that has ended the code with an exception."""
         errors = chain_of(error)
         run.failed_at = 1 + self.loop.onsets.onset_of(errors, self.timeline.position)
