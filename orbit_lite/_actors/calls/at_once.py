@@ -34,7 +34,12 @@ _get_call, _set_call, _reset_call = current_call.get, current_call.set, current_
 
 
 class AtOnce:
-    """Runs such calls for one actor system, the `owner`, and counts them in `stats`."""
+    """The fast path for calls of an idle, stateless actor whose method has no `await`.
+
+    Args:
+        owner: the actor system.
+        stats: counts the calls.
+    """
 
     __slots__ = ("_call", "_stats")
 
@@ -45,9 +50,15 @@ class AtOnce:
         self._call.end()
 
     def run(self, cell: Cell, name: str, text: JsonText) -> str | None:
-        """Run the method `name` of an actor without a state, with the arguments in `text`. Raises as `serving.run`.
+        """Run a method of a stateless actor synchronously, if the fast path applies. Raises as `serving.run` does.
 
-        Return its result; None, with no side effects, if the fast path does not apply.
+        Args:
+            cell: the actor.
+            name: the method's name.
+            text: its arguments, as JSON.
+
+        Returns:
+            The result as JSON text, or None, with no side effects, if the fast path does not apply.
         """
         mailbox, method = cell.mailbox, cell.actor_type.methods.get(name)
         if (
@@ -110,5 +121,5 @@ class AtOnce:
 
 @types.coroutine
 def _run(method: Any, results: list[object]) -> Generator[Any, Any, None]:
-    """Append the coroutine's result. For speed: with `send` it would come in a StopIteration, which costs more."""
+    """Run a coroutine, and append its result to `results`. That is faster than catching a StopIteration."""
     results.append((yield from method))

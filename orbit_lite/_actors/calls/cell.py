@@ -1,7 +1,8 @@
-"""One actor on this node. Its cell passes the turn from call to call, and from a transaction to those that wait.
+"""Lets one actor's calls run one at a time: its cell gives the turn to the next call when a call or lock ends.
 
-The instance comes and goes (`lifecycle`); the cell stays as long as calls wait, so none is lost in between. `serving`
-runs the call that has the turn, and the `DurableTurn` of an actor with a `state` decides what is saved.
+The instance is created and dropped (`lifecycle`), but the cell stays as long as calls wait, so no call is lost in
+between. `serving` runs the call that has the turn, and the `DurableTurn` of an actor with a `state` decides what is
+saved.
 """
 
 from __future__ import annotations
@@ -38,9 +39,12 @@ __all__ = ["Cell", "Surroundings"]
 
 
 class Hooks(NamedTuple):
-    """How the higher floors take part in the work of cells, which know nothing of them. `ActorSystem` wires them."""
+    """The callbacks through which higher layers, such as workflows, take part in the work of cells.
 
-    #: By class, replaces its type's `make` for actors that need parts of this system: a registry may serve several.
+    With them, cells need no import of those layers. `ActorSystem` provides them.
+    """
+
+    #: Factories by class, which replace `make` for actors that need parts of this system. A registry may serve several.
     makers: Mapping[type, Callable[[], object]]
     #: Returns the `context` of a cell's new instance.
     make_context: Callable[[Cell], object]
@@ -52,13 +56,13 @@ class Hooks(NamedTuple):
     serve_without_host: Callable[[ActorCall], Awaitable[object]]
     #: The kinds of system methods.
     system_methods: SystemMethods
-    #: Forbid uses of the state.
+    #: The checks that forbid some uses of the state.
     guards: Guards
     #: Takes a type's name and a claimed state. Returns its keys in the type's indexes; None if that has none.
     index_keys: Callable[[str, bytes | None], ActorKeys | None]
     #: Is called when a call begins to wait for its turn.
     on_wait: Callable[[Cell, ActorCall], None]
-    #: Is called when a transaction's call begins to run. None, as the next one, if the node has no transactions.
+    #: Is called when a transaction's call begins to run. It and `is_locked` are None without transactions.
     on_lock: Callable[[Cell, TransactionContext], None] | None
     #: Returns whether `on_lock` was called for a transaction that has not ended.
     is_locked: Callable[[Cell, TransactionContext], bool] | None
@@ -66,13 +70,16 @@ class Hooks(NamedTuple):
     on_gone: Callable[[Cell], None]
     #: Returns whether work goes on for an actor between two activations, so that its cell must not close.
     must_stay: Callable[[Cell], bool]
-    #: Is awaited before a claim, while the database has strangers. Raises OrbitError.
+    #: Is awaited before a claim, while nodes outside this cluster use the same database. Raises OrbitError.
     wait_for_strangers: Callable[[Cell, Database], Awaitable[None]]
 
 
 @dataclass(eq=False, repr=False, slots=True)
 class Surroundings:
-    """What the cells of one actor system share. The floors above `calls` get this instead of the system itself."""
+    """The services and settings that all cells of one actor system share.
+
+    The layers above `calls` get this object instead of the system itself.
+    """
 
     node_id: NodeId
     #: The actor system: it makes calls and runs transactions, and is the `owner` of the calls that it serves.
@@ -89,27 +96,27 @@ class Surroundings:
     ownership: Ownership
     #: None if no actor here can have a `state`.
     records: Records | None
-    #: For code that blocks. A simulator replaces them.
+    #: The threads for code that blocks. A simulator replaces them.
     threads: Threads
     #: Runs a coroutine as a task, and logs its failure.
     spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]
     hooks: Hooks
-    #: None unless the records are in one. The node sets it before it starts.
+    #: None unless the records are in a database. The node sets it before it starts.
     database: Database | None = None
 
     @property
     def max_accepted(self) -> int:
-        """How much accepted work of one kind may be under way at once. That leaves room for the calls that it makes."""
+        """The most steps or scheduled calls of one kind that may run at once, leaving room for the calls they make."""
         return max(1, min(self.places.limit // 4, self.config.call_memory_bytes // (8 * CALL_SIZE)))
 
 
 class Cell:
-    """One actor, which its first call activates.
+    """The place of one actor on this node: its mailbox, and its instance once the first call has activated it.
 
     Attributes:
-        reference: as `ActorDefinition.canonical` returns it.
-        epoch: the actor's epoch here; see `Homes.epoch_of`.
-        durable: set while an actor with a `state` has an instance.
+        reference: the actor, in the form that `ActorDefinition.canonical` returns.
+        epoch: the epoch of the actor's home on this node; see `Homes.epoch_of`.
+        durable: runs the turns of an actor with a `state`; None for other actors, and while there is no instance.
     """
 
     __slots__ = (
@@ -158,11 +165,11 @@ class Cell:
         self.born = self.last_used = self.loop.time()
         self.epoch = epoch
         self.shared = shared
-        self._permit = permit  # the last one under which the epoch was checked
+        self._permit = permit  # the node's permit when the epoch was last checked
         self.instance: Any = None
         self.durable: DurableTurn | None = None
         self._is_unlocking = False
-        self._late_change: Change | None = None  # what the holder has committed while a thread of it still ran
+        self._late_change: Change | None = None  # committed while a thread of its transaction still ran
         self.lifecycle: Lifecycle = Lifecycle(self)
 
     def may_run(self) -> bool:
@@ -178,7 +185,7 @@ class Cell:
         return True
 
     async def wait_turn(self, call: ActorCall) -> None:
-        """Wait until a call in the mailbox has its turn; `end_turn` must follow. Raises why it gets none."""
+        """Wait until a call in the mailbox has its turn; `end_turn` must follow. Raises if the call is refused."""
         turn = call.turn = self.loop.create_future()
         call.stage = Stage.WAITING
         self.shared.hooks.on_wait(self, call)
@@ -210,7 +217,7 @@ class Cell:
             self.end_turn(call)
 
     def let_in(self, call: ActorCall) -> bool:
-        """Let a call run while the method that caused it waits. Return whether the actor's class allows that."""
+        """Let a re-entrant call run while the method that caused it waits. Return False if that is not allowed."""
         if not self.actor_type.is_reentrant or not self.mailbox.let_in(call):
             return False
         if not call.take_turn():
@@ -227,7 +234,7 @@ class Cell:
                 self.mailbox.finish(beside)
 
     def end_turn(self, call: ActorCall) -> None:
-        """End the turn of a call, and begin what comes next."""
+        """End a call's turn. Then wake the next call, release a finished transaction's lock, or let the actor idle."""
         if self.durable is not None:
             turns = self.durable.turns
             if turns.commits.undecided is not None:  # its caller has left
@@ -254,9 +261,14 @@ class Cell:
             self.lifecycle.rest()
 
     def unlock(self, transaction: TransactionContext, change: Change | None) -> bool:
-        """Release a transaction's lock. change: what was committed; None: the actor is as it was before.
+        """Release a transaction's lock on the actor.
 
-        Return False if the transaction did not hold the lock any more, or another node may run the actor by now.
+        Args:
+            transaction: the attempt that has the lock.
+            change: the committed change, or None to roll the actor back.
+
+        Returns:
+            False if the transaction did not hold the lock any more, or if another node may run the actor by now.
         """
         mailbox = self.mailbox
         if mailbox.holder != transaction:
@@ -285,12 +297,15 @@ class Cell:
         return is_ours
 
     def is_locked_by(self, transaction: TransactionContext) -> bool:
-        """Return False if the transaction's only call left just as its turn came, so nothing would unlock the actor."""
+        """Return whether the node's table of locks knows that the transaction has locked this actor.
+
+        It does not if the transaction's only call left just as its turn came. Then nothing else would unlock the actor.
+        """
         is_locked = self.shared.hooks.is_locked
         return is_locked is not None and is_locked(self, transaction)
 
     def is_exclusive(self) -> bool:
-        """Return whether no other node may run the actor now. Without epochs, nothing says that one may."""
+        """Return whether only this node may run the actor now. If the directory has no epochs, this is always true."""
         return not self.epoch or self.may_run()
 
     def __repr__(self) -> str:

@@ -56,14 +56,14 @@ def method_failed(
     *,
     run_id: str = "",
 ) -> InvocationFailed:
-    """Return the caller's error for what a method or hook raised.
+    """Return the error that the caller gets for an exception of a method or hook.
 
-    It has the text of an InvocationFailed, of a registered exception, and of the library's advice. It has only the
-    class of any other error; the log has the rest.
+    The error has the full text of an InvocationFailed, of a registered exception, and of the library's errors that
+    tell a programmer what to change. Of any other exception it names only the class, and the rest is logged.
 
     Args:
-        doing: put before an unexpected error's class.
-        run_id: for the log, if the method is a workflow.
+        doing: text to put before the class of an unexpected exception.
+        run_id: the run's id for the log, if the method is a workflow.
     """
     name = actor_type.name
     if (registered := registered_class(cause, actor_type.errors)) is not None:
@@ -106,9 +106,11 @@ def lease_over(node_id: NodeId, reference: AddressableReference, method: str, ex
 
 
 def failure_kind(error: BaseException, *, is_away: bool = False) -> str:
-    """Return the name under which this node counts a failed call; "" = it is not counted.
+    """Return the name under which this node's metrics count a failed call, or "" if they do not count it.
 
-    is_away: the call was forwarded. The other node counts it, unless it never arrived.
+    Args:
+        error: the call's error.
+        is_away: the call was forwarded. The other node counts it, unless it never arrived.
     """
     if is_away and not isinstance(error, NetworkError):
         return ""

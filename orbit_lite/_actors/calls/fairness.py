@@ -18,7 +18,7 @@ _SECONDS, _CALLS = 0.002, 256
 
 
 class Fairness:
-    """Counts the calls that end in the current round of the event loop."""
+    """Makes callers yield to the event loop when local calls have filled its current round."""
 
     __slots__ = ("_calls", "_context", "_since")
 
@@ -40,7 +40,7 @@ class Fairness:
         self._calls = 0
 
     async def after(self, call: Awaitable[_Result], loop: asyncio.AbstractEventLoop) -> _Result:
-        """Await a call, then yield if that is due."""
+        """Await a call, then yield to the event loop if this round has had too many calls or lasted too long."""
         try:
             result = await call
         except Exception:

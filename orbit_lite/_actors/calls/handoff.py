@@ -1,4 +1,4 @@
-"""Values that one task produces and another one takes, one at a time."""
+"""Turns a function that pushes values into an async generator, with a buffer of one value."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The event loop that runs a node's actors, and how the calls of other threads get there."""
+"""Carries calls from other threads' event loops to the *home loop*, which runs the node's actors."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ _GRACE = 5.0
 
 
 class HomeLoop:
-    """The loop that runs now, as callers in any thread see it.
+    """A handle through which any thread can run work in a node's event loop. Create it in that loop.
 
     Args:
-        check_caller: is called in the other loop before each call from there, and raises to refuse it.
+        check_caller: is called in the other loop before each call from there, and raises to refuse the call.
     """
 
     def __init__(self, check_caller: Callable[[], None]) -> None:
@@ -41,22 +41,24 @@ class HomeLoop:
 
     @property
     def is_in_this_process(self) -> bool:
-        """False in a forked child."""
+        """Whether the loop belongs to this process. It is False in a forked child."""
         return self._own is not None
 
     def is_elsewhere(self) -> bool:
-        """Return whether the caller runs in another loop."""
+        """Return whether the caller runs in another event loop than the node's."""
         return getattr(self._own, THREAD_ID, None) != get_ident() and asyncio.get_running_loop() is not self._loop
 
     def refusal(self, reason: str) -> ConfigurationError:
-        """Return the error for a call from another loop that does not run."""
+        """Return the error for a call from another event loop that the node's loop cannot take."""
         return ConfigurationError(f"{reason}: call it by OrbitClient(node.url) from here", executed=Executed.NO)
 
     async def run(self, begin: Callable[[], Coroutine[Any, Any, _Result]], timeout: float) -> _Result:
-        """Await `begin()` in the home loop, from another one.
+        """Await `begin()` in the node's event loop, from another loop, and return its result.
 
         Args:
-            timeout: seconds in which it ends by itself, unless it is part of accepted work, which gets its waits back.
+            begin: returns the coroutine to run.
+            timeout: the seconds in which the work ends by itself. The work of a step or a scheduled call may take
+                longer, because its time in queues does not count.
         """
         self._check_caller()
         if self._own is None:
@@ -67,7 +69,7 @@ class HomeLoop:
             begin = partial(job.serve, begin)
         elif not self._own.is_running():  # a job's loop comes back, although one in virtual time stops between events
             raise self.refusal("the event loop that started the node does not run now")
-        turn = threading.Lock()  # whoever takes it decides whether the work begins: the home loop, or the caller
+        turn = threading.Lock()  # the work begins only if the home loop takes this lock before the caller does
 
         async def work() -> _Result:
             if not turn.acquire(blocking=False):

@@ -1,6 +1,6 @@
-"""The calls that run or wait on one node: their time limits, their memory, and the moment when none is left.
+"""Enforces the time limits and the memory limit of the calls on one node, and tells when no call is left.
 
-Deadlines are not sorted, because almost no call reaches its own. One timer waits for the earliest, then scans all
+Deadlines are not sorted, because almost no call reaches its deadline. One timer waits for the earliest, then scans all
 calls.
 """
 
@@ -24,7 +24,11 @@ _LOOK = 1e-6
 
 
 class Forwarded:
-    """A short call that this node only forwards, on the fast path. away: where it went."""
+    """A short call that this node only forwards, on the fast path.
+
+    Attributes:
+        away: the node to which the call was sent.
+    """
 
     __slots__ = ("away", "id")
 
@@ -36,10 +40,13 @@ class Forwarded:
 
 
 class InFlight:
-    """memory: bytes that all calls may hold together.
+    """The calls that run or wait on one node, with their deadlines and their memory.
 
     Large calls leave room for small ones, so that a sender of many large calls cannot starve others: a call takes at
     most half of the free memory, and parsed arguments leave an eighth of all memory free.
+
+    Args:
+        memory: the bytes that all calls may hold together.
     """
 
     def __init__(self, memory: int) -> None:
@@ -63,7 +70,10 @@ class InFlight:
     def add(self, call: ActorCall, is_begun: bool = False) -> None:
         """Add a call; `remove` must follow. Raises OverloadedError when all calls together hold too much memory.
 
-        is_begun: it is part of accepted work that has begun, and that frees its memory only by going on.
+        Args:
+            call: the new call.
+            is_begun: it belongs to a running step or scheduled call, which frees its memory only by going on. So it
+                may exceed the limit.
         """
         size = call.size + CALL_SIZE
         if size * 2 > self._memory - self._held and not (is_begun and size * 2 <= self._memory):
@@ -86,7 +96,10 @@ class InFlight:
         return [*self._calls, *self._away]
 
     def hand_over(self, call: ActorCall, node_id: NodeId) -> None:
-        """Hand a call to another node. It keeps its memory until `remove`, but nobody here ends it or waits for it."""
+        """Note that a call was forwarded to another node. This node no longer enforces its deadline or waits for it.
+
+        The call's memory counts until `remove`.
+        """
         self._calls.pop(call, None)
         self._away[call] = None
         call.away = node_id
@@ -94,7 +107,7 @@ class InFlight:
             self._wake_if_quiet()
 
     def add_forwarded(self, id: str, node_id: NodeId) -> Forwarded | None:
-        """Like `add` and `hand_over`; `remove_forwarded` must follow. Return None where `add` would raise."""
+        """Track a short call that is only forwarded; `remove_forwarded` must follow. Return None if memory is full."""
         if self._memory - self._held < 2 * CALL_SIZE:
             return None
         self._held += CALL_SIZE
@@ -103,7 +116,7 @@ class InFlight:
         return call
 
     def remove_forwarded(self, call: Forwarded) -> None:
-        """Forget a call of `add_forwarded`."""
+        """Forget a forwarded call that `add_forwarded` returned, and free its memory."""
         self._held -= CALL_SIZE
         del self._away[call]
 

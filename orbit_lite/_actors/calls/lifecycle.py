@@ -1,4 +1,4 @@
-"""When an actor's instance comes and goes. The mailbox has the states, from NEW to CLOSED.
+"""Activates and deactivates an actor's instance. The mailbox has the states of that process, from NEW to CLOSED.
 
 Hooks run in tasks of their own, because a caller that leaves must not end them.
 """
@@ -46,7 +46,7 @@ _CLAIM_PAUSE = 0.1
 
 
 class Fate(enum.IntEnum):
-    """What becomes of an activation once no call runs. It only rises."""
+    """What happens to an activation once no call runs. During one activation, the value only rises."""
 
     STAYS = 0
     RETIRES = 1
@@ -54,10 +54,10 @@ class Fate(enum.IntEnum):
 
 
 class Lifecycle:
-    """The activations of one cell.
+    """Activates and deactivates the actor of one cell.
 
     Attributes:
-        is_outdated: an operator is about to change the actor's saved data.
+        is_outdated: an operator is about to change the actor's saved data, so the actor must be loaded again.
     """
 
     __slots__ = (
@@ -92,7 +92,11 @@ class Lifecycle:
     # ------------------------------------------------------------ activation
 
     def open(self, opener: ActorCall | None) -> None:
-        """Create and activate the instance. opener: the triggering call, to detect cycles through `on_activate`."""
+        """Create and activate the instance.
+
+        Args:
+            opener: the call that causes the activation, if any. It serves to detect cycles through `on_activate`.
+        """
         self._mailbox.begin()
         if self._mailbox.is_moving:
             self._close(Moved("the actor has moved"))
@@ -129,7 +133,7 @@ class Lifecycle:
             self._close(_leaving())
 
     def _claimed(self) -> Life | None:
-        """Return the claim that came with the actor's home, unless the actor has to wait for its indexes."""
+        """Return the record that was claimed together with the actor's home, if any. A type with indexes gets None."""
         if self.is_outdated or self._shared.hooks.index_keys(self._type.name, None) is not None:
             return None
         return self._shared.ownership.take_claim(self._cell.reference)
@@ -191,7 +195,7 @@ class Lifecycle:
             hook.end()
 
     async def _claim(self, records: Records) -> Life:
-        """Begin a life of the actor. Raises OrbitError, unless the cell must stay."""
+        """Claim the actor's record for a new activation. Raises OrbitError, or retries if the cell must stay open."""
         database = self._shared.database
         while True:
             self.is_outdated = False
@@ -270,13 +274,13 @@ class Lifecycle:
             self.rest()
 
     def step_aside(self) -> None:
-        """Deactivate the actor after its running call, however many wait: an operator is about to change it."""
+        """Deactivate the actor after its running call, even if calls wait: an operator is about to change it."""
         self.is_outdated = True
         if self._mailbox.is_idle:
             self.reactivate()
 
     def supersede(self, epoch: int | None) -> None:
-        """End an activation from before an operator's claim with this epoch; None: any activation."""
+        """End the activation if it began before an operator's claim with this epoch. With None, end it in any case."""
         if self._cell.durable is None:
             self.is_outdated = True  # the answer to its claim may be on its way
         elif epoch is None or self._cell.durable.turns.activation.epoch < epoch:
@@ -284,7 +288,7 @@ class Lifecycle:
             self._cell.durable.turns.commits.lose("an operator changes its saved data")
 
     async def check_record(self) -> None:
-        """End the activation, unless the actor's record has all that it has committed, and no later claim."""
+        """End the activation if the stored record lacks one of its commits, or was claimed by a later activation."""
         if self._mailbox.state is MailboxState.CLOSED:
             return
         durable = self._cell.durable
@@ -336,7 +340,7 @@ class Lifecycle:
     # ------------------------------------------------------------ deactivation
 
     def rest(self) -> None:
-        """Retire if that was requested, else wait for the next call."""
+        """Handle an actor that has become idle: deactivate it if that was requested, or else make it evictable."""
         if self._gone is not None or (
             self._fate and (self._fate is Fate.DROPPED or not self._cell.epoch or self._cell.may_run())
         ):
@@ -347,9 +351,13 @@ class Lifecycle:
             self._shared.places.idle[self._cell] = None
 
     def retire(self, *, has_no_work: bool = False) -> asyncio.Task[None] | None:
-        """Deactivate the actor if it is idle. Return the task to wait for; None: done already, or not idle.
+        """Deactivate the actor if it is idle.
 
-        has_no_work: no feature has work under way that must end first. Then it may need no task.
+        Args:
+            has_no_work: no higher layer has work under way that must end first. Then no task may be needed.
+
+        Returns:
+            The task that deactivates the actor, or None if that is done already or the actor is not idle.
         """
         return self._wind_up(has_no_work=has_no_work) if self._mailbox.retire() else None
 
@@ -359,7 +367,7 @@ class Lifecycle:
         return self._deactivation is not None
 
     def begin_anew(self) -> None:
-        """End the activation after its last call. Waiting calls begin the next one."""
+        """End the activation after its last call. The calls that wait get a new activation."""
         self._cell.last_used = self._cell.loop.time()
         self._mailbox.restart()
         self._wind_up()
@@ -399,7 +407,7 @@ class Lifecycle:
         finally:
             hook.end()
 
-    #: The functions that call hooks, for those who read stacks.
+    #: The functions that call hooks, so that a search for blocking code can recognise them in a stack.
     HOOK_RUNNERS = (_activate, _deactivate)
 
     def _deactivated(self) -> None:
@@ -432,7 +440,7 @@ class Lifecycle:
     # ------------------------------------------------------------ observers
 
     async def active_turns(self) -> Turns:
-        """Activate a durable actor, and return its turns without waiting for one. Raises OrbitError."""
+        """Activate a durable actor, and return its `Turns` without queueing in its mailbox. Raises OrbitError."""
         if self._mailbox.state is MailboxState.NEW:
             self.open(None)
         if self._mailbox.state is MailboxState.ACTIVATING and self._activation is not None:
@@ -451,7 +459,7 @@ class Lifecycle:
 
     @property
     def is_observed(self) -> bool:
-        """Whether anyone listens to the actor's commits."""
+        """Whether any subscriber listens to the actor's commits."""
         durable = self._cell.durable
         observer = None if durable is None else durable.turns.commits.observer
         return observer is not None and observer.is_used

@@ -1,6 +1,6 @@
-"""Where a call runs: in a cell of this node, which may have to be opened, or on another node.
+"""Finds where a call runs: in a cell of this node, which may have to be opened, or on another node.
 
-An actor has one home. Until this node agrees with the directory on it, the call waits.
+An actor has one home. Until this node agrees with the directory on that home, the call waits.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ __all__ = ["Locator"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Share of the time of a peer's call in which it must find its actor.
+#: The share of its time limit that a call from another process may spend on finding its actor.
 _SEEKING = 0.5
 #: Seconds between checks whether a transaction's call waits for a failover.
 _CHECK = 0.05
@@ -44,7 +44,7 @@ _PLACEMENT_PAUSE = 0.5
 
 
 class Locator:
-    """Finds where one node's calls run."""
+    """Finds the local cell or the other node for each call that reaches one node."""
 
     def __init__(self, population: Population) -> None:
         self._population = population
@@ -52,10 +52,14 @@ class Locator:
         self._ownership = population.shared.ownership
 
     async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
-        """Return the cell in which the call runs, opened if necessary, or the node to forward it to.
+        """Return the cell in which the call runs, opened if necessary, or the node to forward the call to.
 
-        forwards: how often it was forwarded before. is_own: it began on this node. Else its caller is left time to ask
-        another node, since this one may be cut off from the others.
+        Args:
+            call: the call to place.
+            forwards: how often it was forwarded before.
+            is_own: it began on this node. If not, its caller is left time to ask another node, since this node may be
+                cut off from the others.
+            is_retry: this node has tried to place it before, so the known home may be outdated.
         """
         check_names(call.reference, call.method)
         if (actor_type := self._shared.find_type(call.reference.addressable_type)) is not None:
@@ -92,7 +96,7 @@ class Locator:
                 self._ownership.drop_claim(call.reference)
 
     def _claim_early(self, call: ActorCall, actor_type: ActorDefinition | None) -> bool:
-        """Claim the call's actor, which is about to get its home here, if it is durable. Return whether it is."""
+        """Start to claim the record of a durable actor that is about to get its home here. Return whether it did."""
         if actor_type is None or actor_type.state is None:
             return False
         if call.method not in actor_type.methods or call.reference in self._population.cells:
@@ -146,7 +150,7 @@ class Locator:
             await self._population.make_room()
 
     async def _route(self, call: ActorCall, is_hosted: bool, forwards: int) -> Forward | None:
-        """Return the node to forward the call to; None: run it here, as this node may run the actor now."""
+        """Return the node to forward the call to, or None if this node may run the actor now."""
         reference, ownership = call.reference, self._ownership
         epoch = ownership.epoch_of(reference)
         while True:
@@ -180,7 +184,10 @@ class Locator:
                 raise ownership.refusal(reference)
 
     def _outwaits(self, call: ActorCall, error: OrbitError) -> bool:
-        """Return whether a call asks again after the directory has given up: accepted work does so under a lease."""
+        """Return whether to ask for the actor's home again after the directory has failed.
+
+        Only the calls of steps and scheduled calls do that, and only while this node has its lease.
+        """
         if not call.is_accepted or call.transaction is not None:  # a transaction runs again as a whole
             return False
         if isinstance(error, OverloadedError | DrainingError):  # the dispatcher waits for room
@@ -188,7 +195,10 @@ class Locator:
         return error.retryable and self._ownership.permit() is not None
 
     def _waits_for_host(self, call: ActorCall) -> bool:
-        """Return whether a call that finds no host outwaits a restart: it starts or awaits a run, or is a step's."""
+        """Return whether a call for which no node hosts the actor's type should wait for such a node to restart.
+
+        Only a step's calls wait, and calls that start or await a workflow run.
+        """
         methods = self._shared.hooks.system_methods
         is_for_run = call.method.endswith(methods.starting + methods.waiting) or current_step.get() is not None
         if not is_for_run or call.transaction is not None:  # a transaction would keep its locks meanwhile
@@ -217,7 +227,7 @@ class Locator:
             call.late_at = late_at
 
     async def _end_here(self, cell: Cell, call: ActorCall) -> None:
-        """End the actor here before it restarts, here or elsewhere."""
+        """Deactivate the actor on this node and wait for that, so that it can start again here or elsewhere."""
         call.refuse_circle()
         _log.debug("= %s is to end here", quote(str(cell.reference)))
         call.stage = Stage.MOVING

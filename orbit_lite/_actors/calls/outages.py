@@ -1,9 +1,9 @@
-"""Tells the failures that an outage of the database has caused from those of the program.
+"""Distinguishes the failures that an outage of the database has caused from the failures of the program.
 
 A request has *met an outage* if the cluster has failed it, or its time has run out, while its node's database failed or
-did not answer. The node notes that on the request's error, on the method that has made the request, and on the accepted
-work behind both. If that method then fails, its own error has met the outage too, whatever its code has raised. Replies
-carry the note to other nodes. So it reaches a step or a scheduled call from any depth.
+did not answer. The node notes that on the request's error, on the method that has made the request, and on the step or
+scheduled call behind both. If that method then fails, its own error has met the outage too, whatever its code has
+raised. Replies carry the note to other nodes. So it reaches a step or a scheduled call from any depth.
 
 A request that a stopping node has refused or cut off counts the same.
 """
@@ -29,35 +29,37 @@ from orbit_lite.model import AddressableReference
 
 
 class Database(Protocol):
-    """The database with the records of actors. Unlike a log of the node's own, it may fail alone, or serve strangers.
+    """An external database that holds the records of actors, as calls need to know it.
 
-    A stranger is a running node that uses the same records, and is no member of this node's cluster.
+    Unlike the node's own log, it may fail while the node works, and it may serve *strangers*: running nodes that use
+    the same records, but are no members of this node's cluster.
     """
 
     @property
     def last_outage(self) -> float:
-        """The last `time.monotonic` at which the database failed this node or kept it waiting; -inf: never."""
+        """The last `time.monotonic` at which the database failed this node or kept it waiting; -inf if it never did."""
 
     @property
     def has_strangers(self) -> bool:
-        """Whether there was a stranger a moment ago."""
+        """Whether a node outside this cluster used the same records a moment ago."""
 
     async def runs_of_strangers(self, actor: AddressableReference) -> Collection[str]:
-        """Return the ids of the actor's runs that strangers execute now. Raises OrbitError."""
+        """Return the ids of the actor's runs that nodes outside this cluster execute now. Raises OrbitError."""
 
 
 def had_outage(database: Database | None, seconds: float) -> bool:
-    """Return whether the node has a database, and that was out within the last seconds."""
+    """Return whether the node has a database that had an outage within the last `seconds`."""
     return database is not None and database.last_outage >= monotonic() - seconds
 
 
 def note_failure(database: Database | None, error: BaseException, began: float, *, has_met: bool = False) -> None:
-    """Note whether a failed request of the running code has met an outage.
+    """If an outage of the database has caused a request to fail, note that on its error and on the running call.
 
     Args:
+        database: the node's database, if it has one.
         error: what the request has raised, which may be its cancellation.
         began: the `time.monotonic` of the request's start.
-        has_met: its method has met one.
+        has_met: the method that served the request has met an outage.
     """
     waits = current_waits.get()
     if waits is not None and not is_answer(error):

@@ -50,9 +50,11 @@ class Ownership:
         return LeaseExpired(f"node {self._node_id} may not run {name}: the cluster has no word from it")
 
     async def home_of(self, reference: AddressableReference, *, was_forwarded: bool) -> NodeId:
-        """Return the actor's node; give the actor a home if it has none. Raises OrbitError.
+        """Return the actor's node, and give the actor a home if it has none. Raises OrbitError.
 
-        was_forwarded: another node believes that the actor lives here, so one of the two may have stale data.
+        Args:
+            reference: the actor.
+            was_forwarded: another node believes that the actor lives here, so one of the two may have stale data.
         """
         await self.release(reference)
         home = await self.homes.resolve_addressable(reference)
@@ -77,7 +79,7 @@ class Ownership:
         return tuple(self._used_up)
 
     async def release(self, reference: AddressableReference) -> None:
-        """Release the home of an actor that was given up. Raises OrbitError if that may not have taken effect."""
+        """Release the home of an actor after `give_up`. Raises OrbitError if that may not have taken effect."""
         if (epoch := self._used_up.get(reference)) is not None:
             await self.homes.release(reference, epoch)  # idempotent
             if self._used_up.get(reference) == epoch:

@@ -1,7 +1,7 @@
 """Finds the parameter of each saved argument, although a deploy may have changed the method.
 
-A value goes to the parameter of its name. If that name is gone, it goes by position, unless that place is taken: the
-caller knew the parameter there as another one. Arguments without names go by position.
+A value goes to the parameter of its name. If the method no longer has that name, the value goes by position, unless the
+caller knew the parameter at that position as another parameter. Arguments without names go by position.
 
 The *names* of arguments have one entry for each value, and then one for each parameter that has got no value:
 
@@ -44,7 +44,7 @@ def signature_of(function: Callable[..., Any]) -> inspect.Signature:
 
 
 def form_of_parameter(method: Method, name: str) -> Form | None:
-    """Return the form of a parameter's annotation. Raises ConfigurationError."""
+    """Return the JSON converter (`Form`) for a parameter's annotation, if it has one. Raises ConfigurationError."""
     return remembered(method, Method.annotation_form, name, False)
 
 
@@ -57,7 +57,7 @@ def _parameters(function: Callable[..., Any], *kinds: object) -> Sequence[Parame
 
 
 def _names_by_position(function: Callable[..., Any], count: int) -> Names:
-    """Return the names for so many positional arguments; none if the function does not take that many."""
+    """Return the names to save for `count` positional arguments, or () if the function does not take that many."""
     names = [parameter.name for parameter in _parameters(function, *_BY_POSITION)]
     if not count or (count > len(names) and not _parameters(function, Parameter.VAR_POSITIONAL)):
         return ()
@@ -67,10 +67,13 @@ def _names_by_position(function: Callable[..., Any], count: int) -> Names:
 def name_arguments(
     function: Callable[..., Any], args: Sequence[object], keywords: Mapping[str, object], *, fills_gaps: bool
 ) -> tuple[list[object], Names]:
-    """Return the values of a call, and their names. Raises TypeError as the function itself would.
+    """Return a call's arguments as one list of values, and the names to save with them.
 
     Args:
         fills_gaps: if the call skips a parameter, add the defaults, so that releases up to 0.4.0 can read the values.
+
+    Raises:
+        TypeError: the arguments do not fit the function's signature.
     """
     bound = signature_of(function).bind(*args, **keywords)
     values = list(bound.args)
@@ -102,14 +105,15 @@ def _bare(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Binding:
-    """Where the values of one list of arguments go.
+    """The assignment of a list of saved arguments to the parameters of a method.
 
     Attributes:
-        method: with its forms in the order of the values, for `take` and `stamps`.
-        places: the parameter of each value; None if it has none.
+        method: the method, with its converters in the order of the values, for `take` and `stamps`.
+        names: the names that were saved with the values.
+        places: the parameter of each value, or None for a value without a parameter.
         left_out: the parameters that get no value, without `*args` and `**kwargs`.
         is_in_order: each value goes to its own position.
-        unplaced: the name of the first value that needs a place and has none.
+        unplaced: the name of the first value that needs a parameter and has none.
     """
 
     method: Method
@@ -120,13 +124,19 @@ class Binding:
     unplaced: str | None = None
 
     def check(self) -> Binding:
-        """Return the binding if each value has a place. Raises InvocationFailed."""
+        """Return this binding, or raise InvocationFailed if the method has no parameter for one of the values."""
         if self.unplaced is not None:
             raise _refusal(self.method, f"has no place for the argument `{quote(self.unplaced)}`")
         return self
 
     def call(self, instance: object, values: Sequence[object], defaults: Mapping[str, object] | None = None) -> Any:
-        """Call the method's function. values: from `Method.take`. defaults: for parameters that are left out."""
+        """Call the method on an instance, with each value passed to its parameter.
+
+        Args:
+            instance: the actor.
+            values: the arguments, as `Method.take` returns them.
+            defaults: values for the parameters that are left out.
+        """
         function = self.method.function
         if self.is_in_order and not defaults:
             return function(instance, *values)
@@ -146,12 +156,16 @@ class Binding:
 
 
 def binding_for(method: Method, values: Sequence[Json]) -> Binding:
-    """Return where the values of `parse_arguments` go. Raises InvocationFailed if they do not fit the parameters."""
+    """Assign the values from `parse_arguments` to a method's parameters. Raises InvocationFailed if they do not fit."""
     return bind(method, names_of(values), len(values)).check()
 
 
 def bind(method: Method, names: Names, count: int) -> Binding:
-    """Return where so many values go. `Binding.check` must follow. Raises OrbitError if a parameter lacks a value."""
+    """Assign `count` values with these names to a method's parameters. `Binding.check` must follow.
+
+    Raises:
+        OrbitError: a required parameter gets no value.
+    """
     return remembered(method, _bind, names, count)
 
 

@@ -26,7 +26,15 @@ _T = TypeVar("_T")
 
 
 class Places(Generic[_T]):
-    """limit: the maximum number of actors. idle: evictable actors, least recently used first."""
+    """Chooses which idle actor a full node evicts, and limits the rate at which a crowded node takes new actors.
+
+    Args:
+        limit: the maximum number of actors.
+        is_working: returns whether an idle actor has work outside its turns, so that it should not be evicted.
+
+    Attributes:
+        idle: the evictable actors, least recently used first.
+    """
 
     def __init__(self, limit: int, is_working: Callable[[_T], bool] = lambda _: False) -> None:
         self.is_working = is_working
@@ -37,9 +45,12 @@ class Places(Generic[_T]):
         self._next = -math.inf  # when the rate limit admits the next actor
 
     def delay(self, taken: int, now: float, deadline: float) -> float | None:
-        """Return the seconds that a new actor must wait; None if it could only come after its deadline.
+        """Return the seconds that a new actor must wait, or None if it would only be admitted after its deadline.
 
-        taken: the number of actors now. now, deadline: times on the same clock.
+        Args:
+            taken: the number of actors now.
+            now: the current time.
+            deadline: the call's deadline, on the same clock.
         """
         if taken * 2 < self.limit:
             return 0.0
@@ -50,7 +61,7 @@ class Places(Generic[_T]):
         return max(0.0, due - now)
 
     def oldest(self) -> _T | None:
-        """Return the least recently used idle actor that has no work outside its turns, which would run again."""
+        """Return the least recently used idle actor, if any. Skip actors with work that an eviction would restart."""
         for _ in range(min(len(self.idle), _MOST_SPARED)):
             if not self.is_working(actor := next(iter(self.idle))):
                 return actor

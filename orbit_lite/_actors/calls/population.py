@@ -36,10 +36,15 @@ _BACKGROUND_GRACE = 1.0
 
 
 class Population:
-    """The cells of one node. shared: what they share; `Hooks.on_gone` must be `forget`. tasks: behind its `spawn`.
+    """Opens and closes the cells of one node, within its limit of actors.
 
-    cells: by reference; only `open` adds to them. keeps_homes: set while the node drains, because it gives all its
-    homes back together at the end.
+    Args:
+        shared: what the cells share. Its `Hooks.on_gone` must be this object's `forget`.
+        tasks: the group of tasks behind `shared.spawn`.
+
+    Attributes:
+        cells: the cells by actor. Only `open` adds to them.
+        keeps_homes: set while the node drains, because it then gives all its homes back together at the end.
     """
 
     def __init__(self, shared: Surroundings, tasks: Tasks) -> None:
@@ -62,9 +67,10 @@ class Population:
     # ------------------------------------------------------------ starting actors
 
     def open(self, actor_type: ActorDefinition, call: ActorCall) -> Cell | None:
-        """Return a new cell for the call's actor; None if there is no place, see `make_room`. Raises LeaseExpired."""
+        """Open a cell for the call's actor. Return None if the node is full; see `make_room`. Raises LeaseExpired."""
         if len(self.cells) >= self._places.limit:
-            # Work that has begun frees its places only by going on. An actor without idle timeout would keep this one.
+            # Work that has begun may exceed the limit, because it frees its places only by going on. That does not
+            # hold for an actor without an idle timeout, which would keep the extra place.
             may_exceed = call.is_accepted and not delivery_of(call.id) and actor_type.idle_timeout(self.shared.config)
             if not may_exceed or self._leaving or self._places.oldest() is not None:
                 return None

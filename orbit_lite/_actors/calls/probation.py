@@ -1,15 +1,15 @@
-"""Keeps a call that ends nodes from being tried on one after another.
+"""Keeps a call that crashes or blocks nodes from being retried on one node after another.
 
-A first attempt costs nothing extra. An attempt that follows a lost one is on probation:
+A first attempt costs nothing extra. An attempt that follows a lost attempt is *on probation*:
 
-- Before it runs, it leaves a mark in the cluster's records, which names the life of its process. Marks are the results
-  of transactions without changes, so every store keeps them for ten minutes.
-- While its code runs, a file names it. So after a crash the next life knows whom to blame, and that the calls which
-  were only waiting are innocent.
-- If it ends without harm, it leaves a second mark that says so.
+- Before it runs, it saves an *attempt record* in the cluster's store, which names the incarnation (this start) of its
+  process. Attempt records are the results of transactions without changes, so every store keeps them for ten minutes.
+- While its code runs, a file names it. So after a crash the next incarnation knows which call to blame, and that the
+  calls which were only waiting are innocent.
+- If it ends without harm, it saves a second attempt record that says so. Until then, the first record is *open*.
 
-An attempt that finds an open mark asks that node for its verdict. It is refused if the verdict is guilty, and also if
-none comes, because then nobody can tell.
+An attempt that finds an open record asks the node in that record for its verdict. It is refused if the verdict is
+guilty, and also if no verdict comes, because then nobody can tell.
 """
 
 from __future__ import annotations
@@ -44,19 +44,25 @@ _Result = TypeVar("_Result")
 
 #: Seconds to wait for a verdict, in which a supervisor restarts the node, and between two questions.
 _PATIENCE, _PAUSE = 20.0, 0.25
-#: Other lives with open marks in a row after which a call is refused whatever the verdicts say: a task of it may be to
-#: blame. An open mark of this life is that of an attempt which still waits or runs.
+#: A call is refused whatever the verdicts say once so many other incarnations in a row have left its record open: a
+#: task of the call may be to blame. An open record of this incarnation belongs to an attempt that still waits or runs.
 _MOST_OPEN = 3
-#: The same with the lives in which accepted work came behind others, so that it may only have waited.
+#: The same limit, counting also the incarnations in which the call queued behind others, and may only have waited.
 _MOST_BEHIND = 10
-#: Seconds of one step from which its call is to blame if the lease has ended meanwhile.
+#: A call that runs so many seconds without an `await` is to blame if the lease has ended meanwhile.
 _LONG_STEP = 0.5
-#: Lives and guilty calls that a node remembers.
+#: How many incarnations, and how many guilty calls, a node remembers.
 _KEPT = 100
 
 
 class _AttemptRecord(NamedTuple):
-    """key: the same for all attempts of a call. number: its place among their marks. begun: see `ChangeSet`."""
+    """The address of an entry in the store that says that an attempt of a suspect call has begun or ended.
+
+    Attributes:
+        key: identifies the call. It is the same for all its attempts.
+        number: the position of this entry among the entries of the call.
+        begun: the log index at which the entry was found missing; see `ChangeSet`.
+    """
 
     key: str
     number: int
@@ -64,14 +70,20 @@ class _AttemptRecord(NamedTuple):
 
     @property
     def id(self) -> str:
-        """The transaction whose result is the mark's content."""
+        """The id of the transaction without changes whose result holds the record's content."""
         return f"~{self.key}/{self.number}"
 
 
 class Probation:
-    """The calls on probation in one actor system. Call `load` first.
+    """Watches the retried calls of one actor system, and refuses a call that has crashed or blocked a node.
 
-    ask: returns what `verdict` says on a node; raises OrbitError. path: the file; None: a restart forgets all.
+    Call `load` first.
+
+    Args:
+        node_id: this node.
+        records: the store for the attempt records.
+        ask: returns what `verdict` says on another node, or raises OrbitError.
+        path: the file that names the running calls. With None, a restart forgets everything.
     """
 
     def __init__(
@@ -91,12 +103,12 @@ class Probation:
         self._admitted: dict[ActorCall, _AttemptRecord] = {}
         self._running: dict[ActorCall, str] = {}
         self._blamed: set[ActorCall] = set()
-        self._arriving: set[AddressableReference] = set()  # the actors for which a mark is being left
+        self._arriving: set[AddressableReference] = set()  # the actors for which an attempt record is being saved
 
     # ------------------------------------------------------------ evidence
 
     def load(self) -> None:
-        """Read what earlier lives have left. The calls that ran when the last one ended are guilty."""
+        """Read the file that earlier incarnations have left. The calls that ran when the last one ended are guilty."""
         if self._path is not None:
             with suppress(OSError, ValueError, TypeError):  # without the file, nobody can tell
                 self.inherit(*json.loads(self._path.read_bytes().partition(b"\n")[0]))
@@ -106,22 +118,28 @@ class Probation:
         self._incarnations, self._guilty = [*incarnations[-_KEPT:], self._incarnation], [*guilty]
 
     def evidence(self) -> tuple[list[str], list[str]]:
-        """Return the lives and the guilty calls that the next life will know, if this one ends now."""
+        """Return the ids of the incarnations and guilty calls that the next incarnation learns if this one ends now."""
         return self._incarnations, [*self._guilty[-_KEPT:], *list(self._running.values())]
 
     def _write(self) -> None:
-        """Write what the next life will believe. It outlives the process without a sync, and in place needs no room."""
+        """Write `evidence` to the file, for the next incarnation.
+
+        The file survives a crash of the process without a sync. It is overwritten in place, which needs no free space.
+        """
         if self._path is not None:
             line = json.dumps(self.evidence()) + "\n"
             with suppress(OSError), open(os.open(self._path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
                 file.write(line.encode())
 
     def verdict(self, incarnation: str, record_id: str) -> bool | None:
-        """Return whether the attempt with this mark has cost a life its lease or its end; None: the life is unknown."""
+        """Return whether the attempt with this record has crashed an incarnation of this node, or cost it its lease.
+
+        Return None if the incarnation is unknown here.
+        """
         return record_id in self._guilty if incarnation in self._incarnations else None
 
     def blame(self, call: ActorCall) -> None:
-        """Note that a call, or a task or callee of it, blocks the event loop. For the thread that watches the loop."""
+        """Note that a call, or a task or callee of it, blocks the event loop. The watchdog's thread calls this."""
         if call in self._admitted:
             self._blamed.add(call)
             with suppress(KeyError):  # it has just ended
@@ -140,7 +158,7 @@ class Probation:
     # ------------------------------------------------------------ before an attempt
 
     def is_due(self, call: ActorCall, cell: Cell) -> bool:
-        """Return whether a call whose `attempt` is not the first must be admitted before it runs."""
+        """Return whether a call that is not a first attempt must go on probation, by `admit`, before it runs."""
         if cell.shared.hooks.system_methods.only_waits(call.method):  # through any number of failures
             return False
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
@@ -150,7 +168,12 @@ class Probation:
         return bool(call.id)
 
     async def admit(self, call: ActorCall, *, is_busy: bool = False) -> None:
-        """Leave the attempt's mark; `end` must follow. Raises InvocationFailed if it must not run, or OrbitError."""
+        """Put a call on probation by saving its attempt record; `end` must follow.
+
+        Raises:
+            InvocationFailed: the call must not run, because an earlier attempt may have harmed a node.
+            OrbitError: the store has failed, or the call was cut off.
+        """
         call.enter(Stage.SEEKING)
         is_behind = call.is_accepted and (is_busy or call.reference in self._arriving)
         self._arriving.add(call.reference)
@@ -166,7 +189,8 @@ class Probation:
             self._arriving.discard(call.reference)
 
     async def _admit(self, call: ActorCall, key: str, is_behind: bool) -> _AttemptRecord:
-        number, incarnations = 0, dict[str, bool]()  # those of the last open marks, and whether it came first in them
+        # The incarnations of the last open records, each with whether the call was first in line there.
+        number, incarnations = 0, dict[str, bool]()
         last_id, last = "", dict[str, str]()
         attempt = call.id if is_scheduled(call.id) else ""  # an operator's retry of a scheduled call has a new id
         while True:
@@ -180,7 +204,7 @@ class Probation:
             elif incarnations and (reason := await self._objection(call, last, last_id, incarnations)):
                 await self._take(record, {"refused": attempt, "reason": reason})  # a late answer may still precede it
             else:
-                self._write()  # so that the next life knows this one
+                self._write()  # so that the next incarnation knows this one
                 content = {"node": str(self._node_id), "life": self._incarnation}
                 if await self._take(record, content | {"behind": ""} if is_behind else content):
                     return record
@@ -189,14 +213,14 @@ class Probation:
         return self._records.commit(ChangeSet((), record.id, json.dumps(content), record.begun))
 
     async def _take(self, record: _AttemptRecord, content: dict[str, str]) -> bool:
-        """Leave a mark. Return False if another attempt has taken its place."""
+        """Save an attempt record. Return False if another attempt has saved a record with the same number first."""
         try:
             await asyncio.shield(self._leave(record, content))
         except CommitRefused:
             if await self._records.recall(record.id) is None:
                 raise
             return False
-        except (OrbitError, asyncio.CancelledError):  # it may stand, although the call does not run
+        except (OrbitError, asyncio.CancelledError):  # the record may be saved, although the call does not run
             self._leave(record._replace(number=record.number + 1), {})
             raise
         return True
@@ -208,7 +232,7 @@ class Probation:
     async def _objection(
         self, call: ActorCall, last: dict[str, str], record_id: str, incarnations: dict[str, bool]
     ) -> str:
-        """Return why the call must not run after an attempt that has left its mark open; empty: it may."""
+        """Return why the call must not run after an attempt whose record is still open, or "" if it may run."""
         if await self._is_answered(call):
             return ""
         node, loop = NodeId.parse(last["node"]), asyncio.get_running_loop()
@@ -234,7 +258,7 @@ class Probation:
 
     @types.coroutine
     def watch(self, call: ActorCall, cell: Cell, work: Coroutine[Any, Any, _Result]) -> Generator[Any, Any, _Result]:
-        """Await the work of an admitted call. Note each step in which its code may run."""
+        """Await the work of a call on probation, and name the call in the file whenever its code may be running."""
         resume: Callable[[Any], Any] = work.send
         value: Any = None
         while True:
@@ -259,7 +283,7 @@ class Probation:
                 resume, value = work.throw, error
 
     def end(self, call: ActorCall) -> None:
-        """Note the end of a call, admitted or not."""
+        """Note the end of any call. If it was on probation and did no harm, save a record that says so."""
         if call in self._admitted:
             self._note(call, is_running=False)
             self._blamed.discard(call)
@@ -268,7 +292,7 @@ class Probation:
 
 
 def _key(call: ActorCall) -> str:
-    """Return what all attempts of a call have in common."""
+    """Return a digest that identifies a call, and is the same for all its attempts."""
     if call.transaction is not None:  # each attempt has new ids
         name = f"{call.transaction.since} {call.arguments!r}"
     elif is_scheduled(call.id):  # without the count of attempts

@@ -20,13 +20,13 @@ MAX_FORWARDS = 3
 
 
 def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFailed:
-    """Return the error for `Attempt.IF_DURABLE` at an actor that remembers no earlier attempts."""
+    """Return the error for a retry (`Attempt.IF_DURABLE`) at a stateless actor, which remembers no earlier attempt."""
     reason = "an earlier attempt may have run, and the actor keeps no state that would tell"
     return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
 
 
 def refuse_key(reference: AddressableReference, method: str, *, is_in_transaction: bool = False) -> InvocationFailed:
-    """Return the error for an idempotency key at an actor without state, or else in a transaction."""
+    """Return the error for an idempotency key on a call of a stateless actor, or on a call inside a transaction."""
     reason = "an idempotency key needs an actor with a `state`, beside which its answer is saved"
     if is_in_transaction:
         reason = "a call in a transaction takes no idempotency key: give the key to the transaction, as its id"
@@ -38,7 +38,12 @@ class Moved(CommitRefused):
 
 
 class Forward(NamedTuple):
-    """Forward the request to `node_id`; attempts: its count of forwards, this one included."""
+    """The decision to forward a call to another node.
+
+    Attributes:
+        node_id: the node that gets the call.
+        attempts: how often the call was forwarded, this time included.
+    """
 
     node_id: NodeId
     attempts: int
@@ -47,12 +52,18 @@ class Forward(NamedTuple):
 def route(
     reference: AddressableReference, home: NodeId | None, *, self_id: NodeId, is_hosted: bool, attempts: int
 ) -> Forward | None:
-    """Return where to forward the call; None: run it here.
+    """Return where to forward a call, or None if it runs on this node.
 
-    home: the actor's node as this node sees it. is_hosted: whether this node knows the actor's type. attempts: how
-    often the request was forwarded before; peers choose it, so a negative number counts as 0. Raises
-    AddressableNotFound when the actor has no home, when its home is here but this node does not know the type, or
-    (retryable) when the request has been forwarded MAX_FORWARDS times.
+    Args:
+        reference: the called actor.
+        home: the actor's node, as this node sees it.
+        self_id: this node.
+        is_hosted: whether this node knows the actor's type.
+        attempts: how often the request was forwarded before. Peers choose it, so a negative number counts as 0.
+
+    Raises:
+        AddressableNotFound: the actor has no home, or its home is here but this node does not know the type. Also, as
+            a retryable error, if the request has been forwarded `MAX_FORWARDS` times.
     """
     if home == self_id and is_hosted:
         return None

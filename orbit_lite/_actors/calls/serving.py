@@ -1,7 +1,7 @@
-"""Runs a call in its actor's cell: wait for the turn, run the method, and hold the reply until its state is durable.
+"""Runs a call in its actor's cell: waits for the turn, runs the method, and delays the reply until it is durable.
 
 A method runs in its caller's task. So a call needs no task of its own, a cancelled caller cancels its method, and the
-method sees the caller's context variables. A call that leaves a thread behind keeps its turn until that ends.
+method sees the caller's context variables. A call that leaves a thread behind keeps its turn until the thread ends.
 """
 
 from __future__ import annotations
@@ -48,9 +48,13 @@ def run(
     give: Callable[[object, str], _Result],
     sink: Callable[[_Result], Awaitable[None]] | None = None,
 ) -> Coroutine[Any, Any, _Result]:
-    """Wait for the call's turn, run the method, give the turn to the next.
+    """Wait for the call's turn, run its method, and give the turn to the next call.
 
-    give: turns the method's result into the caller's. sink: takes each value of a streaming method.
+    Args:
+        cell: the called actor.
+        call: the call to run.
+        give: converts the method's result for the caller, for example to JSON text.
+        sink: receives each value of a streaming method; None for other methods.
     """
     if cell.actor_type.state is None:
         return run_turn(cell, call, give, sink)
@@ -67,7 +71,10 @@ async def run_saved(
     *,
     has_reply: bool = True,
 ) -> _Result:
-    """Hold back the reply until the state that it reflects is durable. Rerun a method whose transaction yields."""
+    """Run a call of a durable actor, and return only when the state behind its result is durable.
+
+    If a transaction that the method has begun must yield to another, the method runs again.
+    """
     call.identify()
     while True:
         arguments = call.arguments
@@ -102,7 +109,7 @@ async def run_turn(
     give: Callable[[object, str], _Result],
     sink: Callable[[_Result], Awaitable[None]] | None,
 ) -> _Result:
-    """Like `run`, but return before the turn's commit is durable."""
+    """Wait for the call's turn and run its method, as `run` does, but return before its commit is durable."""
     method = _method_for(cell, call, gives_many=sink is not None)
     is_first = cell.mailbox.admit(call)
     if is_first:
@@ -168,7 +175,7 @@ def _after_threads(cell: Cell, call: ActorCall) -> None:
 
 
 def _method_for(cell: Cell, call: ActorCall, *, gives_many: bool) -> Method:
-    """Return the call's method. Raises InvocationFailed if there is none for it, or if it would wait for itself."""
+    """Return the method that a call names. Raises InvocationFailed if none fits, or if the call would await itself."""
     try:
         method = cell.actor_type.methods.get(call.method) or cell.actor_type.method(call.method)
         if method.gives_many is not gives_many:
@@ -201,7 +208,7 @@ async def _pour(
 
 
 def _begin(cell: Cell, call: ActorCall, method: Method) -> Any:
-    """Parse the arguments and call the method. They stay text until now, because they take more memory parsed."""
+    """Parse a call's arguments and call its method. Arguments stay text until now, because that takes less memory."""
     if call.transaction is not None and cell.shared.hooks.on_lock is not None:
         cell.shared.hooks.on_lock(cell, call.transaction)
     arguments = call.arguments
@@ -230,7 +237,7 @@ def _result(cell: Cell, call: ActorCall, result: object, give: Callable[[object,
 
 
 def told(cell: Cell, call: ActorCall, error: BaseException) -> OrbitError | None:
-    """Return the caller's error for an error that the method raised; None: the caller gets the same error."""
+    """Return the error that the caller gets for an exception of the method, or None to re-raise the exception."""
     if isinstance(error, KeyboardInterrupt):
         return None
     if call.was_cut():

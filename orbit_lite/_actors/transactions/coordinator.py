@@ -1,9 +1,9 @@
-"""The coordinator's decisions about one attempt of a transaction.
+"""The coordinator's decisions about one attempt of a transaction, without I/O.
 
-The function runs; each of its calls locks an actor and returns what it would change there. The attempt ends in one of
-two ways. Either all changes are proposed to the replicated log, which accepts or refuses them together. Or the attempt
-is abandoned before that: the function raised, it timed out, its caller is lost, or an older transaction wounded it.
-Once the changes are proposed, only the log decides.
+The transaction's function runs; each of its calls locks an actor and returns what it would change there. The attempt
+ends in one of two ways. Either all changes are proposed to the replicated log, which accepts or refuses them together.
+Or the attempt is abandoned before that: the function raised, it timed out, its caller is lost, or it was *wounded*,
+which means aborted for an older transaction. Once the changes are proposed, only the log decides.
 """
 
 from __future__ import annotations
@@ -20,14 +20,15 @@ from orbit_lite.model.records import NestedTransaction
 
 __all__ = ["CANCELLED", "Coordinator", "Signal", "State"]
 
-#: The flaw of an attempt whose own code has cancelled a call. Unlike other flaws, it casts no doubt on what was read.
+#: Why an attempt cannot commit if its own code has cancelled a call. Unlike after other flaws, its reads stay valid.
 CANCELLED = "a call of it was cancelled"
 
 
 def is_abandoned(error: BaseException) -> bool:
-    """Return whether a call through the coordinator has ended on the caller's side, so that the attempt is CANCELLED.
+    """Return whether an error shows that the caller gave up on a call that it made through a remote coordinator.
 
-    The caller must say so, because the coordinator may have seen the call succeed. Its own errors come with metadata.
+    The caller must then report the flaw `CANCELLED`, because the coordinator may have seen the call succeed. A timeout
+    of the coordinator itself comes with metadata, and does not count.
     """
     if isinstance(error, TimeoutError):
         return error.executed is not Executed.NO and not error.metadata
@@ -35,7 +36,7 @@ def is_abandoned(error: BaseException) -> bool:
 
 
 class State(enum.StrEnum):
-    """The state of an attempt."""
+    """The state of one attempt of a transaction. WOUNDED means that it was stopped for an older transaction."""
 
     RUNNING = "running"
     WOUNDED = "wounded"
@@ -45,7 +46,7 @@ class State(enum.StrEnum):
 
 
 class Signal(enum.StrEnum):
-    """What can happen to an attempt."""
+    """An event that moves an attempt of a transaction to its next state."""
 
     WOUND = "wound"
     PROPOSE = "propose"
@@ -65,10 +66,16 @@ _NEXT = {
 
 
 class Coordinator:
-    """One attempt.
+    """The state machine of one attempt of a transaction. It collects locks and changes, and decides what to commit.
 
-    tally: counts the states that attempts reach. state: where it is. flaw: why the attempt cannot commit although it
-    runs; empty: it can. homes: the nodes that hold locks for it, as far as known, with the numbers of the locks.
+    Args:
+        attempt: identifies the attempt.
+        tally: counts the states that attempts reach.
+
+    Attributes:
+        state: the attempt's current state.
+        flaw: why the attempt cannot commit although it runs; empty if it can.
+        homes: the nodes known to hold locks for the attempt, each with the number that identifies its locks.
     """
 
     def __init__(self, attempt: TransactionContext, tally: Counter[State]) -> None:
@@ -82,7 +89,7 @@ class Coordinator:
         self._open_calls = 0
         #: Why the attempt must not write to the log, although it may end as a read; empty: it may write.
         self.write_problem = ""
-        #: The nested transactions with ids. The result of one that has not ended is empty.
+        #: The nested transactions with ids. A result is empty until its transaction has ended.
         self.nested: dict[str, NestedTransaction] = {}
 
     @property
@@ -92,7 +99,7 @@ class Coordinator:
 
     @property
     def is_running(self) -> bool:
-        """Whether the function's calls are valid, and its result or exception is the caller's."""
+        """Whether the attempt runs without a flaw, so that it may make calls and its result or exception is valid."""
         return self.state is State.RUNNING and not self.flaw
 
     @property
@@ -102,23 +109,26 @@ class Coordinator:
         return any(change.version != change.read for change in changes)
 
     def changes_at(self, home: NodeId) -> list[Change]:
-        """Return what the attempt does to the actors of one node."""
+        """Return the attempt's changes to the actors of one node."""
         return [held.change for held in self._held.values() if held.home == home and held.change is not None]
 
     # ------------------------------------------------------------ calls
 
     def begin_call(self) -> None:
-        """Note that a call starts; `end_call` must follow. Raises TransactionAborted if it would be futile."""
+        """Note that a call starts; `end_call` must follow. Raises TransactionAborted if the attempt cannot commit."""
         if not self.is_running:
             raise self.refusal()
         self._open_calls += 1
 
     def end_call(self, held: Held | None, flaw: str = "") -> bool:
-        """Note the end of a call.
+        """Note the end of a call of the attempt.
 
-        held: what the attempt holds at the actor; None: nothing, because the call did not reach it. flaw: why the
-        call's effect is unknown. Return whether the actor's node must be told to roll back, because the attempt has
-        ended meanwhile.
+        Args:
+            held: the attempt's lock and change at the called actor, or None if the call did not reach the actor.
+            flaw: why the call's effect is unknown; empty if it is known.
+
+        Returns:
+            Whether the actor's node must be told to roll back, because the attempt has ended meanwhile.
         """
         self._open_calls -= 1
         if self.state is not State.RUNNING:
@@ -133,7 +143,7 @@ class Coordinator:
             self.flaw = flaw
 
     def hold(self, held: Held) -> None:
-        """Note what the attempt holds at an actor."""
+        """Record the attempt's lock and tentative change at an actor. Note a flaw if an earlier lock was lost."""
         if self.homes.setdefault(held.home, held.lock) != held.lock:
             self._note(f"node {held.home} lost its locks")
         if held.flaw == CANCELLED:
@@ -169,7 +179,7 @@ class Coordinator:
         return Outcome(is_committed=False)
 
     def end_nested(self, transaction: str, result: str) -> None:
-        """Note the result of a nested transaction, as JSON text. Raises TransactionAborted as `begin_nested`."""
+        """Record the JSON result of a nested transaction. Raises TransactionAborted if the attempt cannot commit."""
         if transaction not in self.nested:
             self.spoil(f"the nested transaction {quote(transaction)} has not begun")
         if not self.is_running:
@@ -179,7 +189,7 @@ class Coordinator:
     # ------------------------------------------------------------ the end
 
     def wound(self) -> bool:
-        """End the attempt for an older transaction. Return whether its homes must be told to roll back."""
+        """Abort the attempt for an older transaction. Return whether its actors' nodes must be told to roll back."""
         if self.state is not State.RUNNING:
             return False
         self._advance(Signal.WOUND)
@@ -187,9 +197,13 @@ class Coordinator:
         return True
 
     def propose(self, result: str) -> ChangeSet:
-        """Return what the log must commit. result: the function's, as JSON text.
+        """Move the attempt to PROPOSED, and return the changes that the log must commit.
 
-        Raises TransactionAborted if the attempt cannot commit; `give_up` must follow.
+        Args:
+            result: the result of the transaction's function, as JSON text.
+
+        Raises:
+            TransactionAborted: the attempt cannot commit. `give_up` must follow.
         """
         if not self.is_running:
             raise self.refusal()
@@ -206,23 +220,26 @@ class Coordinator:
         return proposal
 
     def give_up(self) -> bool:
-        """End the attempt without a commit. Return whether its homes must be told to roll back."""
+        """End the attempt without a commit. Return whether its actors' nodes must be told to roll back."""
         must_tell = self.state is State.RUNNING
         self._advance(Signal.GIVE_UP)
         return must_tell
 
     def decide(self, *, is_committed: bool) -> None:
-        """Note what the log has decided."""
+        """Record whether the log has committed or refused the attempt's changes."""
         self._advance(Signal.ACCEPTED if is_committed else Signal.REFUSED)
 
     def spoil(self, flaw: str) -> None:
-        """Note that the transaction must not commit, nor run again. No effect if this attempt cannot commit anyway."""
+        """Make the transaction fail without a commit or a retry. No effect if this attempt cannot commit anyway."""
         if self.state is State.RUNNING and self.flaw in ("", CANCELLED):
             self.flaw = flaw
             self._is_final = True
 
     def doubt(self) -> TransactionAborted | None:
-        """Return why an error of the function may come from wrong data, so that it must run again; None: it may not."""
+        """Return the error that makes the function run again if it may have read inconsistent data, or else None.
+
+        It is asked after the function has raised, to decide whether that exception is valid.
+        """
         is_sound = self.state is State.RUNNING and self.flaw in ("", CANCELLED)
         return None if is_sound or self._is_final else self.refusal()
 

@@ -38,7 +38,7 @@ _log = logging.getLogger("orbit_lite.actors")
 _LOOK = 0.05
 #: The interval between further searches doubles, up to so many checks.
 _MAX_LOOKS = 20
-#: Least seconds between checks for each call of the node, since a search passes over all of them.
+#: The pause between checks is at least so many seconds per call of the node, since a search passes over all calls.
 _PER_CALL = 2e-5
 #: Maximum waits that a search follows.
 MAX_TRAIL = 32
@@ -47,12 +47,15 @@ MAX_TRAIL = 32
 ANY_WAIT = 0
 #: Asks whether a call leads to a cycle.
 _ANY_CYCLE = 1
-#: Asks nothing: it lets a subclass of the detector see each call on its way.
+#: Asks nothing, but lets a subclass of the detector see each call that the query passes.
 VISIT = 2
 
 
 def victim_of(cycle: Trail) -> Wait:
-    """Return the wait that has to end: the youngest transaction's, or else the one that began last; see PROTECTED."""
+    """Return the wait to end in order to break a cycle: the youngest transaction's, or else the latest wait.
+
+    Transactions whose ids begin with `PROTECTED` are chosen last.
+    """
     return max(cycle.waits, key=_priority)
 
 
@@ -62,17 +65,17 @@ def _priority(wait: Wait) -> tuple[bool, int, str, float, str, int]:
 
 
 def asks(trail: Trail, *queries: int) -> bool:
-    """Return whether a trail is one of these queries."""
+    """Return whether a trail is a query of one of these kinds, such as `ANY_WAIT`, and no search for a victim."""
     return bool(trail.waits) and trail.waits[0].number in queries
 
 
 @dataclass(slots=True)
 class _Look:
-    """An observation of a busy actor.
+    """What the deadlock detector has observed of a busy actor in consecutive checks.
 
     Attributes:
-        culprit: the call that ran, or the transaction that held the actor.
-        count: how many checks had the same result.
+        culprit: the call that ran, or the transaction that had locked the actor.
+        count: how many checks have found the same culprit.
         next: the count at which the next search begins.
         is_searched: a search is under way.
         is_stuck: the actor may be in a cycle.
@@ -87,12 +90,14 @@ class _Look:
 
 @dataclass(eq=False, repr=False)
 class DeadlockDetector:
-    """The searches of one node. A subclass may follow further kinds of waits.
+    """Searches for cycles of waiting calls that pass through one node, and breaks them.
+
+    A subclass may follow further kinds of waits.
 
     Attributes:
-        cells: the node's actors.
-        others: None if there are no other nodes.
-        wound: asks a transaction to yield.
+        cells: the node's active actors.
+        others: reaches the detectors of other nodes; None if there are no other nodes.
+        wound: asks a transaction to abort its attempt and run again.
         spawn: runs a task, and logs its failure.
     """
 
@@ -162,7 +167,7 @@ class DeadlockDetector:
             look.is_searched = False
 
     def end_victim(self, cycle: Trail) -> None:
-        """End the call that has to fail, if it waits on this node and belongs to no transaction."""
+        """Fail the call chosen to break a cycle, if it waits on this node and belongs to no transaction."""
         victim = victim_of(cycle)
         if victim.node_id != self.node_id or victim.transaction is not None:
             return
@@ -173,7 +178,7 @@ class DeadlockDetector:
     # ------------------------------------------------------------ the trail
 
     async def _behind(self, actor: Cell, trail: Trail) -> Trail | None:
-        """Follow what keeps an actor busy."""
+        """Follow the waits of the calls or the transaction that keep an actor busy. Return the cycle, if any."""
         if actor.mailbox.holder is not None:
             return await self.follow_transaction(actor.mailbox.holder, trail)
         for call in actor.mailbox.running:
@@ -183,9 +188,9 @@ class DeadlockDetector:
         return None
 
     def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Forwarded]:
-        """Return the calls that a method has made, or those of a transaction, or those with an id.
+        """Return the calls that a running call has made, the calls of a transaction, or the calls with an id.
 
-        All searches of one turn of the loop share one pass over the calls: an overloaded node has many of both.
+        All searches in one round of the event loop share one pass over the calls: an overloaded node has many of both.
         """
         if self._known is None:
             self._known = {}
@@ -200,7 +205,7 @@ class DeadlockDetector:
         self._known = None
 
     async def _after(self, whom: ActorCall | TransactionContext | str, trail: Trail) -> Trail | None:
-        """Follow each call that `_calls_of` returns, up to the first cycle."""
+        """Follow the waits of each call that `_calls_of` returns for `whom`. Return the first cycle, if any."""
         for nested in self._calls_of(whom):
             is_of_task = nested.caller is whom and nested.parent is None
             if is_of_task and not asks(trail, ANY_WAIT, _ANY_CYCLE, VISIT):
@@ -218,7 +223,7 @@ class DeadlockDetector:
         return await self._follow_here(call, trail)
 
     async def _follow_here(self, call: ActorCall, trail: Trail) -> Trail | None:
-        """Follow a call that is on this node."""
+        """Follow the waits of a call on this node. Return the cycle, or the trail of a query that is answered yes."""
         if asks(trail, ANY_WAIT) and self.is_outage():
             return trail  # its caller may still reach the database, and must get this node's error, which says why
         if asks(trail, ANY_WAIT) and self._waits_for_cluster(call):
@@ -253,7 +258,7 @@ class DeadlockDetector:
         return cycle
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """Follow what a transaction waits for. Raises OrbitError."""
+        """Follow the waits of a transaction's calls. Return the cycle, if there is one. Raises OrbitError."""
         if transaction.coordinator != self.node_id:
             return None if self.others is None else await self.others.follow_transaction(transaction, trail)
         cycle = await self._after(transaction, trail)
@@ -262,7 +267,10 @@ class DeadlockDetector:
         return cycle
 
     def waits_here(self, call: ActorCall) -> bool:
-        """Return whether a call waits on this node, unless perhaps for ever: then its time limit must end it."""
+        """Return whether a call waits on this node for something that will end.
+
+        Return False if the call may be deadlocked, so that its time limit runs and ends it.
+        """
         if self._waits_for_cluster(call):
             return True
         actor = self.cells.get(call.reference)
@@ -270,23 +278,31 @@ class DeadlockDetector:
         return call.is_waiting and not call.is_over and not (look is not None and look.is_stuck)
 
     def _waits_for_cluster(self, call: ActorCall) -> bool:
-        """Return whether a call is late behind other placements or commits. The lease shows that the cluster works."""
+        """Return whether a call is late only because it queues behind other placements or commits.
+
+        That needs the node's lease, which shows that the cluster works.
+        """
         if not call.needs_cluster or call.is_over:
             return False
         return asyncio.get_running_loop().time() >= call.late_at and self.has_lease()
 
     def _query(self, goal: AddressableReference, number: int) -> Trail:
-        """Return a trail whose first wait is the latest, and so the victim of any cycle."""
+        """Return a trail that only asks a question. Its dummy first wait is the latest, and so any cycle's victim."""
         return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a call waits on another node. seconds: how long it has waited so far."""
+        """Return whether a call that was sent to another node waits there.
+
+        Args:
+            call: the call to look for.
+            seconds: how long it has waited so far.
+        """
         if not (call.away and call.id) or call.is_waiting:
             return False
         return await self.any_waits([call], self._query(call.reference, ANY_WAIT))
 
     async def any_waits(self, calls: Iterable[ActorCall], query: Trail) -> bool:
-        """Return whether one of the calls leads to a wait, as far as the nodes answer."""
+        """Return whether any of the calls, or a call that it has caused, waits. Nodes that fail are skipped."""
         for call in [*calls]:
             with suppress(OrbitError):
                 if not call.is_over and await self._follow(call, query):
@@ -294,7 +310,7 @@ class DeadlockDetector:
         return False
 
     def close(self) -> None:
-        """Stop checking."""
+        """Stop checking for deadlocks."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -1,4 +1,4 @@
-"""Transactions of one node: it coordinates those that begin here, and keeps all locks on its own actors."""
+"""Runs the transactions of one node: coordinates those that begin here, and serves their calls on its actors."""
 
 from __future__ import annotations
 
@@ -74,21 +74,28 @@ _OPEN = (State.RUNNING, State.WOUNDED)
 
 #: Seconds between two looks at the transactions for which a drain waits.
 _DRAIN_POLL = 0.02
-#: No node is replaced sooner.
+#: Milliseconds after the first attempt from which a retry may follow the loss of a node. No node is replaced sooner.
 _LATE_MS = 500
 
 #: Calls an actor, here or on another node: (request, seconds or None) → a Tentative.
 Call = Callable[[InvocationRequest, float | None], Awaitable[JsonText]]
 #: Commits operations outside the cluster's log together with own changes: see `TwoPhaseCommit.commit`.
 CommitOutside = Callable[[Sequence[TransactionOperation], Callable[[Change], Awaitable[None]]], Awaitable[None]]
-#: Takes what a transaction has committed. Returns what its caller must wait for; each wait takes a deadline.
+#: Takes a transaction's committed changes. Returns functions that its caller must await, each with a deadline.
 AfterCommit = Callable[[ChangeSet], Sequence[Callable[[float], Awaitable[None]]]]
 
 
 class Transactions:
-    """owner: the caller of actors whose calls join transactions. call: makes their calls. others: the other nodes.
+    """The transactions of one node: the attempts that it coordinates, and the locks on its actors.
 
-    spawn: runs a task, and logs its failure.
+    Args:
+        node_id: this node.
+        records: the store that commits the changes.
+        others: reaches the other nodes; None if there are none.
+        owner: the actor system whose calls join these transactions.
+        call: makes a call of a transaction, here or on another node.
+        spawn: runs a task, and logs its failure.
+        after_commit: is called with the changes of each committed transaction.
     """
 
     def __init__(
@@ -166,7 +173,7 @@ class Transactions:
             await asyncio.sleep(_DRAIN_POLL)
 
     def cut_off(self) -> None:
-        """Let each running `transact` fail with DrainingError at its next call, unless its commit is proposed."""
+        """Make each running `transact` fail with DrainingError at its next call, unless its commit is proposed."""
         runs = list(filter(None, self._functions.values()))
         self._functions.clear()
         for run in runs:
@@ -175,11 +182,13 @@ class Transactions:
     async def begin(
         self, transaction: str | None, since: int | None = None, *, name: str = "", first: int | None = None
     ) -> LocalRun | Outcome:
-        """Begin an attempt, or return the outcome if the id has committed.
+        """Begin an attempt of a transaction, or return the outcome if a transaction with this id has committed.
 
-        transaction: its id; None: the caller needs none. since: when the first attempt began, in Unix ms; None: this is
-        the first. name: an id that nobody has used, for a transaction that needs none; empty: generate one. first: see
-        `Records.begin`.
+        Args:
+            transaction: the id that the caller has chosen, if any.
+            since: when the first attempt began, in Unix ms; None if this is the first attempt.
+            name: an unused id, for a transaction without a chosen id. If it is empty, an id is generated.
+            first: the log index at which the first attempt began; see `Records.begin`.
         """
         begun = self.records.index if transaction is None else await self.records.begin(transaction, first)
         if isinstance(begun, Outcome):
@@ -206,7 +215,7 @@ class Transactions:
         return without_stamp(outcome)
 
     async def settle(self, transaction: str) -> Outcome:
-        """Like `outcome`, but a retry may still commit."""
+        """Return how a transaction ended, and abort its open attempts. Unlike after `outcome`, a retry may commit."""
         return await self.recall(transaction) or await self.records.settle(transaction)
 
     def find(self, attempt: TransactionContext) -> LocalRun:
@@ -233,7 +242,7 @@ class Transactions:
         self, call: ActorCall, attempt: TransactionContext, run_in_cell: Callable[[ActorCall], Awaitable[JsonText]]
     ) -> JsonText:
         """Run a call of a transaction in its cell. The calls that the method makes belong to the transaction, too."""
-        call.caller = call.caller if call.is_accepted and call.id else None  # it must not take its id from it
+        call.caller = call.caller if call.is_accepted and call.id else None  # the call must not derive its id from it
         run = self.find(attempt) if attempt.coordinator == self.node_id else RemoteRun(self.owner, self.others, attempt)
         scope = Scope(run)
         token, has_returned = current_scope.set(scope), False
@@ -274,13 +283,19 @@ class Transactions:
         return self._others
 
     async def ask(self, attempt: TransactionContext, wound: bool) -> State | None:
-        """Return the attempt's state from its coordinator, here or elsewhere; see `OtherCoordinators.ask`."""
+        """Return an attempt's state from its coordinator on any node, or None if that does not know the attempt.
+
+        With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
+        """
         if attempt.coordinator != self.node_id:
             return await self.others.ask(attempt, wound=wound)
         return self.answer(attempt, wound=wound)
 
     def answer(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """Answer `ask` for an attempt that this node coordinates."""
+        """Return the state of an attempt that this node coordinates, or None if it is unknown.
+
+        With `wound`, first abort the attempt, unless its commit is proposed.
+        """
         run = self._runs.get(attempt)
         if run is None:
             return State.ABORTED if attempt in self._aborted else None
@@ -311,12 +326,12 @@ class Transactions:
             return False  # the node will ask for the outcome itself
 
     def undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
-        """Like `roll_back`, but in the background for other nodes."""
+        """Roll an attempt back on this node at once, and on the other nodes among `homes` in the background."""
         self.locks.roll_back(attempt)
         self.undo_elsewhere(homes, attempt)
 
     def undo_elsewhere(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
-        """Like `undo`, but only for other nodes."""
+        """Roll an attempt back on the other nodes among `homes`, in the background."""
         if others := [home for home in homes if home != self.node_id]:
             self.spawn(self._undo(others, attempt), f"roll back {attempt.id}")
 
@@ -328,7 +343,7 @@ class Transactions:
         self.locks.commit(attempt, changes)
 
     def report(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """Let a node `finish` an attempt, in the background if it is another one."""
+        """Tell a node which changes an attempt has committed to its actors. Other nodes are told in the background."""
         if home == self.node_id:
             self.finish(attempt, changes)
         else:
@@ -341,19 +356,22 @@ class Transactions:
     # ------------------------------------------------------------ inspection
 
     def views(self) -> Iterator[TransactionView]:
-        """Yield the attempts that this node coordinates, then those that hold its actors. One may be both."""
+        """Yield the attempts that this node coordinates, then those that lock its actors. Some may occur twice."""
         for run in self._runs.values():
             yield run.view()
         yield from self.locks.views()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the outcome counts of attempts coordinated here. Wounded ones also count as aborted."""
+        """Yield the metrics that count this coordinator's attempts by outcome. Wounded ones also count as aborted."""
         for state in (State.COMMITTED, State.ABORTED, State.WOUNDED):
             yield Sample(f"orbit_tx_{state.value}_total", self.tally[state])
 
 
 class LocalRun:
-    """An attempt that this node coordinates. Implements Run, for the function and for clients and actors elsewhere."""
+    """One attempt of a transaction that this node coordinates: it makes the calls, and commits or rolls back.
+
+    It implements `Run`, both for a function on this node and for clients and actors elsewhere.
+    """
 
     def __init__(self, transactions: Transactions, attempt: TransactionContext, *, is_named: bool) -> None:
         self.owner = transactions.owner
@@ -365,12 +383,12 @@ class LocalRun:
         self.reached: dict[NodeId, None] = {}
         #: How the ids of its calls begin; see `origin_of`.
         self.origin = ""
-        #: Takes the place of `Records.commit`, also if nothing has changed.
+        #: If set, it is called instead of `Records.commit`, even if nothing has changed.
         self.save: Callable[[ChangeSet], Awaitable[None]] | None = None
         self._transactions = transactions
         self._is_named = is_named
         self._waits = current_waits.get()
-        #: Is asked before each call. If it says no, the attempt yields.
+        #: Is asked before each call. If it returns False, the attempt is aborted and runs again.
         self.may_call: Callable[[AddressableReference], bool] | None = None
         #: Whether an older transaction or the loss of a node has undone its work.
         self.has_yielded = False
@@ -390,11 +408,11 @@ class LocalRun:
         return self._coordinator.state
 
     def view(self) -> TransactionView:
-        """Return the attempt as operators see it."""
+        """Return a description of the attempt for status reports."""
         return TransactionView.of(self.attempt, self.state.value, self._coordinator.actors)
 
     def enlist(self, actor: OwnActor, held: Held) -> None:
-        """Enlist the actor whose method began the transaction, and which is locked for it."""
+        """Include the actor whose method began the transaction. The attempt has already locked it."""
         self._enlisted = actor
         self._coordinator.hold(held)
 
@@ -409,7 +427,7 @@ class LocalRun:
     async def invoke(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
-        """See `Joined.invoke`."""
+        """Call an actor within the transaction, and return the parsed result. Raises OrbitError."""
         request = InvocationRequest(reference, method, render_arguments(args))
         return parse_result(await self.call(request, timeout=timeout), method=method)
 
@@ -448,7 +466,7 @@ class LocalRun:
                 self._transactions.undo([held.home], self.attempt)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """See `Joined.nest`."""
+        """Begin a nested transaction with an id if `result` is None, or else end it; see `Joined.nest`."""
         if result is not None:
             self._coordinator.end_nested(transaction, result)
             return Outcome(is_committed=False)
@@ -481,11 +499,11 @@ class LocalRun:
     # ------------------------------------------------------------ the end
 
     def spoil(self, flaw: str) -> None:
-        """See `Joined.spoil`."""
+        """Make the transaction fail without a commit or a retry. `flaw` says why."""
         self._coordinator.spoil(flaw)
 
     def wound(self) -> None:
-        """End the attempt for an older transaction, unless its commit is proposed. Its function runs again."""
+        """Abort the attempt for an older transaction, unless its commit is proposed. Its function runs again."""
         if self._coordinator.wound():
             self.has_yielded = True
             self._cut_calls()
@@ -502,7 +520,7 @@ class LocalRun:
         self._transactions.undo({**self._coordinator.homes, **self.reached}, self.attempt)
 
     async def commit(self, result: str) -> Outcome:
-        """See `Run.commit`."""
+        """Commit the attempt's changes with the function's JSON result, and return the outcome; see `Run.commit`."""
         try:
             return await self._commit(result)
         except TransactionAborted as error:
@@ -512,7 +530,7 @@ class LocalRun:
             raise
 
     async def _check_nested(self) -> None:
-        """Raise TransactionAborted, not retryable, if `outcome` has denied the id of a nested transaction meanwhile."""
+        """Raise a final TransactionAborted if `outcome` has meanwhile reported a nested transaction as aborted."""
         for inner in self._coordinator.nested.values():
             await self._transactions.records.begin(inner.id, inner.begun)
 
@@ -604,7 +622,7 @@ class LocalRun:
         return Outcome(is_committed=True, result=result)
 
     async def roll_back(self) -> None:
-        """See `Run.roll_back`."""
+        """Undo the attempt after its function raised. Raises TransactionAborted if its reads may be inconsistent."""
         if self.state not in _OPEN:
             return
         refusal = self._coordinator.doubt()
@@ -621,7 +639,7 @@ class LocalRun:
             raise refusal
 
     async def abandon(self) -> None:
-        """See `Run.abandon`."""
+        """End the attempt without waiting, and undo it unless its commit is proposed."""
         if self.state in _OPEN:
             self._transactions.forget(self.attempt, is_aborted=True)
             if self._coordinator.give_up():
@@ -637,7 +655,7 @@ def _lost_lock() -> TransactionAborted:
 
 
 class RemoteRun:
-    """Another node's attempt, for the calls that an actor of this node makes within it."""
+    """A proxy for an attempt that another node coordinates. Methods on this node make their nested calls through it."""
 
     def __init__(self, owner: object, others: OtherCoordinators, attempt: TransactionContext) -> None:
         self.owner = owner
@@ -649,7 +667,7 @@ class RemoteRun:
     async def invoke(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
-        """See `Joined.invoke`."""
+        """Call an actor within the transaction, through its coordinator. Raises OrbitError."""
         request = InvocationRequest(reference, method, render_arguments(args), transaction=self._attempt)
         if timeout is None and current_waits.get() is not None:
             timeout = SPARE  # the coordinator keeps the limit
@@ -662,10 +680,10 @@ class RemoteRun:
         return parse_result(result, method=method)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """See `Joined.nest`."""
+        """Ask the coordinator to begin a nested transaction if `result` is None, or else to end it."""
         return await self._others.nest(self._attempt, transaction, result)
 
     def spoil(self, flaw: str) -> None:
-        """See `Joined.spoil`. The coordinator learns it with the method's result or error."""
+        """Make the transaction fail without a retry. The coordinator learns that with the method's result or error."""
         if self.flaw in ("", CANCELLED):
             self.flaw = flaw

@@ -1,8 +1,8 @@
-"""A transaction that a durable actor's method or hook runs: the actor's own state takes part.
+"""Includes a durable actor's own state in a transaction that one of its methods or hooks runs.
 
-The method keeps its turn, so no other transaction can have the actor until the method ends. If the transaction must
-yield, the method usually runs again from its beginning, see `serving.run_saved`. The tasks of a method run their
-transactions one after another, since there is only one state to roll back.
+The method keeps its turn, so no other transaction can lock the actor until the method ends. If the transaction must
+yield to another, the method usually runs again from its beginning; see `serving.run_saved`. The tasks of a method run
+their transactions one after another, since there is only one state to roll back.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ from orbit_lite.model import AddressableReference, Held, Outcome
 
 _Result = TypeVar("_Result")
 
-#: Attempts while calls wait for the actor, if the method has taken effect, or may not hear of its task's error.
+#: The most attempts of a transaction while other calls wait for its actor. It applies where the method cannot simply
+#: run again: the method has taken effect, or the transaction runs in a task whose error the method may never see.
 _LAST_ATTEMPTS = 4
 #: Seconds before a method runs again whose transaction needs an index that is not ready.
 _FOR_INDEX = 0.2
@@ -41,7 +42,10 @@ async def transact_in(
     timeout: float,
     limits: list[asyncio.Timeout] | None = None,
 ) -> _Result:
-    """Run a transaction for a method or one of its tasks; see `ActorCaller.run_transaction`."""
+    """Run a transaction that an actor's method or its task begins, with that actor as a participant.
+
+    The arguments from `function` on are those of `ActorCaller.run_transaction`.
+    """
     call = turn.call
     host = turn.turns.host
     mailbox = host.mailbox
@@ -110,7 +114,7 @@ async def transact_in(
 async def _enlist(
     cells: Mapping[AddressableReference, Cell], locks: Locks, turn: Turn, run: LocalRun, *, is_task: bool
 ) -> OwnActor | None:
-    """Enlist the actor once the turn's earlier commits are decided. Return None if it cannot take part."""
+    """Include the turn's actor in an attempt, once its earlier commits are decided. Return None if it cannot join."""
     turns = turn.turns
     while not turn.has_failed and (turns.commits.undecided or (turns.enlistment and turns.enlistment.turn is turn)):
         await (turns.change() if turns.commits.undecided is None else asyncio.wait([turns.commits.undecided]))
@@ -124,7 +128,7 @@ async def _enlist(
 
 
 class OwnActor(Enlistment):
-    """The actor whose method has begun an attempt, as its coordinator sees it. Creating it locks the actor."""
+    """The coordinator's handle on the actor whose method has begun the transaction. Creating it locks the actor."""
 
     def __init__(self, cell: Cell, locks: Locks, turn: Turn, run: LocalRun, *, is_task: bool) -> None:
         super().__init__(turn, run, run.wound)
@@ -138,13 +142,13 @@ class OwnActor(Enlistment):
         turn.turns.wake()
 
     def before_call(self, reference: AddressableReference) -> None:
-        """Note that the attempt calls an actor."""
+        """Check a call that the attempt is about to make. If a task's attempt calls its own actor, abort it."""
         if self._is_task and reference == self._cell.reference:
             self.calls_own_actor = True
             self._wound()
 
     def written(self, *, is_commit: bool) -> Held:
-        """Return what the method has done to the actor up to now.
+        """Return the actor's lock, with the changes that the method has made so far, for the transaction's commit.
 
         Args:
             is_commit: whether the transaction changes anything else. If it changes anything, the method's call takes

@@ -1,8 +1,8 @@
-"""The locks that transactions hold on the actors of one node, and how each of them ends.
+"""Makes sure that every lock which a transaction holds on an actor of this node ends, even if messages are lost.
 
 Usually the log reports a commit, or the coordinator reports an abort. If neither arrives, because the coordinator or
-the message is lost, this node asks. If the coordinator does not know the attempt, or stays silent, a log entry aborts
-the attempt.
+the message is lost, this node asks the coordinator. If the coordinator does not know the attempt, or stays silent, a
+log entry aborts the attempt.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ __all__ = ["Locks"]
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds between checks of all locks, and at least for each transaction that has any.
+#: Seconds between checks of all locks, and the least such seconds for each transaction that holds locks.
 _LOOK, _PER_HOLDER = 0.05, 1e-4
 #: An older transaction gives a younger one this multiple of the usual duration to finish, within these limits in
 #: seconds. That is nearly always enough: only a cycle of waiting transactions has to be broken.
@@ -42,10 +42,17 @@ _REMEMBERED = ANSWERS_KEPT / 2
 
 @dataclass(eq=False, repr=False, slots=True)
 class _Holding:
-    """The actors that one attempt has locked here.
+    """The locks of one attempt on this node. All ages are seconds since `began`.
 
-    patience: the age until which we leave it alone. asked: the age at which we last asked about it. lost: the age
-    at which we stop waiting for its silent coordinator; None: it answered the last question.
+    Attributes:
+        number: identifies these locks, so that the coordinator notices if they were lost and taken again.
+        began: the event loop's time at the first lock.
+        patience: the age until which this node does not ask the coordinator about the attempt.
+        cells: the locked actors.
+        asked: the age at which this node last asked the coordinator.
+        lost: the age at which to stop waiting for a silent coordinator; None if it answered the last question.
+        is_asked: a question is under way.
+        is_in_doubt: a warning was logged that the outcome cannot be found out.
     """
 
     number: int
@@ -59,7 +66,13 @@ class _Holding:
 
 
 class Locks:
-    """ask: asks an attempt's coordinator, as `OtherCoordinators.ask`. spawn: runs a task, and logs its failure."""
+    """The locks that transactions hold on the actors of one node.
+
+    Args:
+        records: the store, which reports the ends of transactions.
+        ask: returns an attempt's state from its coordinator, as `OtherCoordinators.ask` does.
+        spawn: runs a task, and logs its failure.
+    """
 
     def __init__(
         self,
@@ -73,7 +86,7 @@ class Locks:
         self._ask = ask
         self._spawn = spawn
         self._held: dict[str, dict[TransactionContext, _Holding]] = {}
-        #: They start at a random value, so none is reused after a restart.
+        #: The numbers for `_Holding`. They start at a random value, so none is reused after a restart.
         self._numbers = itertools.count(secrets.randbits(48))
         self._usual = _LEAST / _PATIENCE  # half of all transactions end sooner
         self._timer: asyncio.TimerHandle | None = None
@@ -83,7 +96,7 @@ class Locks:
         return sum(len(holding.cells) for attempts in self._held.values() for holding in attempts.values())
 
     def views(self) -> Iterator[TransactionView]:
-        """Yield the attempts that hold actors here, as operators see them."""
+        """Yield a description of each attempt that has locked actors here, for status reports."""
         for attempts in self._held.values():
             for attempt, holding in attempts.items():
                 waiting = sum(cell.mailbox.depth for cell in holding.cells)
@@ -107,7 +120,7 @@ class Locks:
         return holding is not None and cell in holding.cells
 
     def number(self, attempt: TransactionContext) -> int:
-        """Return the number of the attempt's locks here; see `Held`."""
+        """Return the number that identifies the attempt's locks on this node, or 0 if it has none; see `Held`."""
         holding = self._held.get(attempt.id, {}).get(attempt)
         return 0 if holding is None else holding.number
 
@@ -144,10 +157,10 @@ class Locks:
                 self._settled(attempt, is_committed=False)
 
     def _settled(self, attempt: TransactionContext, *, is_committed: bool) -> None:
-        """Unlock the attempt's actors. If they may have missed its commit, they read their records again.
+        """Unlock the actors of an attempt whose end the log has decided. If they may have missed a commit, reload them.
 
-        They miss it if the coordinator's message is lost, or the entry comes in a snapshot. And a commit that is
-        forgotten looks like an abort.
+        Actors miss a commit if the coordinator's message is lost, or if the entry comes in a snapshot. Also, a commit
+        that the store has forgotten looks like an abort.
         """
         if (holding := self._held.get(attempt.id, {}).get(attempt)) is None:
             return
@@ -159,7 +172,7 @@ class Locks:
     # ------------------------------------------------------------ stuck locks
 
     def ask_now(self, attempt: TransactionContext) -> None:
-        """Ask about an attempt without the usual pause, because the message of its end may have come too early."""
+        """Ask an attempt's coordinator for its state at once, because its end may have overtaken its last call."""
         if (holding := self._held.get(attempt.id, {}).get(attempt)) is not None and not holding.is_asked:
             holding.is_asked = True
             self._spawn(self._follow_up(attempt, holding, False), f"ask for {attempt.id}")

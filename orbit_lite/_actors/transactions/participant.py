@@ -1,4 +1,4 @@
-"""An actor as a participant: what it tells a transaction's coordinator about the lock and the change that it holds."""
+"""Runs a transaction's calls on an actor, and reports the actor's lock and tentative change to the coordinator."""
 
 from __future__ import annotations
 
@@ -29,7 +29,14 @@ def _tentative(cell: Cell, locks: Locks, result: object, name: str) -> Tentative
 
 
 def _held(cell: Cell, locks: Locks, turn: int, change: Change | None = None) -> Held:
-    """Return what the transaction holds here. turn: see `Held`."""
+    """Return the report for the coordinator: the transaction's lock on the actor, and its tentative change.
+
+    Args:
+        cell: the locked actor.
+        locks: the locks of this node.
+        turn: orders the reports about one actor, the highest being the latest; 0 if the call has not returned.
+        change: the change to report. By default it is taken from the actor.
+    """
     holder = cell.mailbox.holder
     if change is None and cell.durable is not None:
         change = cell.durable.tentative(has_returned=turn > 0)
@@ -37,7 +44,7 @@ def _held(cell: Cell, locks: Locks, turn: int, change: Change | None = None) -> 
 
 
 def lock_for(cell: Cell, locks: Locks, transaction: TransactionContext) -> Held:
-    """Lock the actor for a transaction of its running method. Return what the transaction holds."""
+    """Lock the actor for a transaction that its running method has begun. Return the lock, for the coordinator."""
     if cell.durable is not None:
         cell.durable.turns.commits.check_alive()
     cell.mailbox.lock(transaction)
@@ -46,6 +53,6 @@ def lock_for(cell: Cell, locks: Locks, transaction: TransactionContext) -> Held:
 
 
 def propose(cell: Cell, locks: Locks, turn: Turn, *, is_commit: bool) -> Held:
-    """Return what a turn has done to the actor up to now, for its own transaction; see `OwnActor.written`."""
+    """Return the actor's lock with the turn's changes so far, for the commit of the turn's own transaction."""
     change = None if cell.durable is None else cell.durable.propose(turn, is_commit=is_commit)
     return _held(cell, locks, cell.calls + 1, change)

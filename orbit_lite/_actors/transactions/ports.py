@@ -15,19 +15,26 @@ class OtherCoordinators(Protocol):
     """Reaches the coordinators, participants and deadlock detectors of other nodes."""
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        """Follow a call that was sent to a node. Return the cycle, if there is one. Raises OrbitError."""
+        """Continue a search for deadlocks at a call sent to a node. Return the cycle, if any. Raises OrbitError."""
         ...
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """Follow what a transaction waits for, at its coordinator. Raises OrbitError."""
+        """Continue a deadlock search at a transaction's coordinator. Return the cycle, if any. Raises OrbitError."""
         ...
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
-        """Call an actor of another node within the request's transaction. Return a Tentative. Raises OrbitError.
+        """Call an actor of another node within the request's transaction. Raises OrbitError.
 
-        attempts: how often the request was forwarded.
+        Args:
+            node_id: the actor's node.
+            request: the call.
+            attempts: how often the request was forwarded.
+            timeout: the call's time limit in seconds.
+
+        Returns:
+            A `Tentative`: the result, with the actor's lock and uncommitted change.
         """
         ...
 
@@ -40,9 +47,9 @@ class OtherCoordinators(Protocol):
         ...
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """Return the attempt's state from its coordinator; None: it is not known there (any more).
+        """Return an attempt's state from its coordinator, or None if that does not know it. Raises OrbitError.
 
-        wound: end the attempt first if its commit is not proposed. Raises OrbitError.
+        With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
         """
         ...
 

@@ -30,30 +30,36 @@ _PAUSE = Backoff(0.004, longest=0.25, growth=2.0, low=0.25, high=1.0)
 
 
 class Run(Joined, Protocol):
-    """One attempt of a transaction, for the code that runs its function.
+    """One attempt of a transaction, as the code that runs the transaction's function controls it.
 
-    `commit` and `roll_back` raise TransactionAborted if nothing has changed, and the function must run again if it is
-    retryable.
+    `commit` and `roll_back` raise TransactionAborted if the attempt has changed nothing. If that error is retryable,
+    the function must run again.
     """
 
-    #: As in `ActorCall`, once it has committed.
+    #: Functions that the caller must await after the commit, each with a deadline.
     afterwards: Sequence[Callable[[float], Awaitable[None]]]
 
     @property
     def since(self) -> int | None:
-        """When the first attempt began; None: it has called nobody yet."""
+        """When the transaction's first attempt began, in Unix ms; None if it has called no actor yet."""
         ...
 
     async def commit(self, result: str) -> Outcome:
-        """Commit what the function has done. result: what it returned, as JSON text.
+        """Commit the attempt's changes.
 
-        Return the outcome of the transaction's id: an earlier one if it has committed before. May raise
-        TransactionInDoubt.
+        Args:
+            result: what the function returned, as JSON text.
+
+        Returns:
+            The outcome of the transaction's id. If the id has committed before, this is the earlier outcome.
+
+        Raises:
+            TransactionInDoubt: it is unknown whether the changes were committed.
         """
         ...
 
     async def roll_back(self) -> None:
-        """Undo the attempt, because its function raised. If this returns, the function had seen the right data."""
+        """Undo the attempt, because its function raised. If this returns, the function's reads were consistent."""
         ...
 
     async def abandon(self) -> None:
@@ -73,12 +79,19 @@ async def run_transaction(
     queued: Callable[[], float] = lambda: 0.0,
     limits: list[asyncio.Timeout] | None = None,
 ) -> _Result:
-    """Return what the function returned in the attempt that committed.
+    """Run a function as a transaction, again and again until an attempt commits. Return that attempt's result.
 
-    begin: starts an attempt; takes `since` of the first one. id, settle: the caller's id, if it chose one, and the
-    `Records.settle` for it. Then the cluster keeps the result, and returns it when the same id comes again. timeout:
-    seconds for all attempts. may_retry: takes the number of attempts that have failed. queued: returns the seconds
-    that the last `begin` has waited for its turn, which do not count. limits: see `Waits.limits`.
+    Args:
+        begin: starts an attempt. It takes `since` of the first attempt.
+        function: the transaction's function.
+        args: its arguments.
+        id: the id that the caller has chosen, if any. Then the cluster keeps the result, and returns it when the same
+            id comes again.
+        settle: calls `Records.settle` for that id; None without an id.
+        timeout: seconds for all attempts.
+        may_retry: takes the number of failed attempts, and returns whether to make another.
+        queued: returns the seconds that the last `begin` has waited for its turn, which do not count as time used.
+        limits: a list that holds the running attempt's timeout, so that it can be extended; see `Waits.limits`.
     """
     is_named = settle is not None
     form = result_form(function) if is_named else None
@@ -125,7 +138,7 @@ async def run_nested(
     id: str | None,
     timeout: float | None,
 ) -> _Result:
-    """Run a function as a part of the transaction around it. Unless it returns, that one cannot commit."""
+    """Run a function as a part of an enclosing transaction, which cannot commit unless the function returns."""
     outer.check("a transaction")
     run, limit = outer.run, asyncio.timeout(timeout)
     outer.nested += 1
@@ -165,7 +178,7 @@ async def _run_in(scope: Scope, function: Callable[..., Awaitable[_Result]], arg
 async def _begin(
     begin: Callable[[int | None], Awaitable[Run | Outcome]], since: int | None, deadline: float
 ) -> Run | Outcome:
-    """Begin an attempt. Wait for a database that must tell whether the id has committed."""
+    """Begin an attempt. Retry until the deadline while the database cannot tell whether the id has committed."""
     while True:
         try:
             return await begin(since)
@@ -176,10 +189,10 @@ async def _begin(
 
 
 async def _last_word(error: Exception, settle: Callable[[], Awaitable[Outcome]] | None, form: Form | None) -> Any:
-    """Raise the error, or return the result of an earlier run under the same id.
+    """Raise a transaction's error, unless an earlier run with the same id has committed: then return its result.
 
     That run may have committed without this node's knowledge, and so have caused the error. If it has not committed
-    yet, it never will, because the caller learns that nothing has changed.
+    yet, `settle` makes sure that it never will, because the caller is told that nothing has changed.
     """
     if settle is None or isinstance(error, TransactionInDoubt):
         raise error
@@ -194,13 +207,13 @@ async def _last_word(error: Exception, settle: Callable[[], Awaitable[Outcome]] 
 
 
 class _Again(Exception):
-    """The attempt has changed nothing, and the next one may commit."""
+    """Raised when an attempt has changed nothing and the transaction should be retried."""
 
 
 async def _call(
     run: Run, scope: Scope, function: Callable[..., Awaitable[_Result]], args: Sequence[object], limit: asyncio.Timeout
 ) -> _Result:
-    """Run the function once. Raises what it raises, once the attempt is undone, or _Again."""
+    """Run the transaction's function once. If it raises, undo the attempt, and re-raise or raise `_Again`."""
     try:
         async with limit:
             return await _run_in(scope, function, args)
@@ -221,7 +234,7 @@ def _is_passing(error: BaseException) -> bool:
 
 
 async def _end(work: Awaitable[_Value]) -> _Value:
-    """End an attempt. Raises _Again if the function must run again."""
+    """Await an attempt's commit or rollback, and turn a retryable TransactionAborted into `_Again`."""
     try:
         return await work
     except TransactionAborted as error:
@@ -245,5 +258,5 @@ def _read(text: str, form: Form | None) -> Any:
 
 
 def without_stamp(outcome: Outcome) -> Outcome:
-    """Return an outcome as programs see it."""
+    """Return an outcome for user code, without the stamp that says which classes wrote its result."""
     return Outcome(outcome.is_committed, split_stamp(outcome.result.encode())[0].decode())

@@ -29,7 +29,14 @@ _NOTHING: Mapping[str, str] = {}
 
 
 class Activation:
-    """claimed: what the claim returned. state: the same state as the actor's class writes it today."""
+    """The bookkeeping of one activation: the actor's saved state, and the changes that still need a commit.
+
+    Args:
+        actor: the actor that was activated.
+        claimed: the actor's record, as the claim returned it.
+        state: the claimed state, encoded as the actor's class writes it today.
+        now: the event loop's time.
+    """
 
     __slots__ = (
         "_kept",
@@ -51,20 +58,20 @@ class Activation:
         self.epoch = claimed.epoch
         #: The record's version once the last accepted change is committed.
         self.version = claimed.version
-        #: The state that the next method sees; None: the last one deleted the record.
+        #: The state that the next method sees, or None if the last method deleted the record.
         self.state: bytes | None = state
         #: The state of the last accepted change.
         self.saved: bytes | None = state
-        #: The changes to its rows, which take the same steps.
+        #: The changes to the actor's rows. They are kept, accepted and rolled back with the state.
         self.buffer = WriteBuffer({name: space.header for name, space in claimed.spaces.items()})
         #: What the calls since the last accepted change have scheduled, and the names of the cancelled calls.
         self._later: list[LaterCall | str] = []
         self._totals = [(0, 0)]  # for each length of that list: its calls, and the bytes of their arguments
-        #: Its keys in the indexes of its type; None if that has none.
+        #: The actor's keys in the indexes of its type, or None if the type has no indexes.
         self.keys: ActorKeys | None = None
         #: Answers that the next change saves besides its own; see `DurableTurn.within_turn`.
         self.answers = _NOTHING
-        self._kept = 0  # this many are from successful calls
+        self._kept = 0  # how many items of `_later` are from successful calls
         self.repeated = {call: (now, answer) for call, answer in claimed.repeated.items()}
 
     @property
@@ -73,9 +80,10 @@ class Activation:
         return self.state != self.saved or bool(self._later or self.answers) or self.buffer.has_pending
 
     def record(self, call: LaterCall | str) -> None:
-        """Record a call, or cancel the scheduled call of this name, if the running method succeeds.
+        """Schedule a call, or cancel the scheduled call of this name. It takes effect if the running method succeeds.
 
-        Raises InvocationFailed past the limits for one change.
+        Raises:
+            InvocationFailed: one change would schedule too many calls, or too many bytes of arguments.
         """
         del self._totals[len(self._later) + 1 :]
         calls, size = self._totals[-1]
@@ -87,7 +95,7 @@ class Activation:
         self._later.append(call)
 
     def new_name(self) -> str:
-        """Return a name for a call to schedule: the version is new in each change."""
+        """Return a unique name for a new scheduled call, made of the epoch, the record's version and a counter."""
         return f"{self.epoch}-{self.version}-{len(self._later)}"
 
     def has_written(self) -> bool:
@@ -99,18 +107,26 @@ class Activation:
         return len(self._later)
 
     def forget_recorded(self, keep: int = 0) -> None:
-        """Drop what the running method has scheduled, because it failed. keep: an earlier `count_recorded`."""
+        """Drop the calls that the running method has scheduled or cancelled, because the method failed.
+
+        Args:
+            keep: how many of them stay, as `count_recorded` returned it earlier.
+        """
         del self._later[max(keep, self._kept) :]
         self.answers = _NOTHING
 
     def keep(self, state: bytes | None) -> None:
-        """Note the state after a call that succeeded. None: the call deleted the record."""
+        """Make the state and writes of a successful call the basis for the next call.
+
+        Args:
+            state: the encoded state, or None if the call deleted the actor's record.
+        """
         self.state = state
         self._kept = len(self._later)
         self.buffer.keep()
 
     def take_back(self) -> None:
-        """Undo `keep` for a method that still runs. What it has scheduled stays."""
+        """Undo `keep` for a method that still runs. The calls that the method has scheduled stay."""
         self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
 
     def roll_back(self) -> None:
@@ -120,9 +136,13 @@ class Activation:
         self.buffer.roll_back()
 
     def change(self, answers: Mapping[str, str] = _NOTHING, repeated: Mapping[str, str] = _NOTHING) -> Change:
-        """Return what the calls since the last accepted change did. If they only read, the version stays the same.
+        """Return the change to commit for all calls since the last accepted change.
 
-        answers, repeated: see `Change`.
+        If the calls only read, the change leaves the record's version as it is.
+
+        Args:
+            answers: the answers to save, by call id.
+            repeated: the answers to calls that came more than once, by call id. The next activation inherits them.
         """
         if self.answers:
             answers = {**self.answers, **answers}
@@ -141,7 +161,7 @@ class Activation:
         )
 
     def accept(self, change: Change, *, now: Callable[[], float]) -> None:
-        """Build on a change that is on its way to the log. If it gets lost, the activation ends."""
+        """Make a change that is being committed the basis for the next change. If it gets lost, the activation ends."""
         self.version, self.answers = change.version, _NOTHING
         self.saved = self.state = change.state
         if self.keys is not None:
@@ -157,7 +177,7 @@ class Activation:
                 del self.repeated[next(iter(self.repeated))]
 
     def answer(self, call: str) -> str | None:
-        """Return the answer to a call that came more than once; None: it is new, or came once."""
+        """Return the remembered answer to the call with this id, or None unless the call has come more than once."""
         told = self.repeated.get(call)
         return None if told is None else told[1]
 

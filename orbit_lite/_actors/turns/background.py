@@ -1,12 +1,13 @@
-"""Background tasks: tasks, callbacks and threads that outlive their turn, and still use the state.
+"""Saves the changes of background tasks: tasks, callbacks and threads that outlive their turn and use the state.
 
-What such a task changes is committed in the next round of the event loop. That is impossible while a call has unsaved
-changes or a thread, or a transaction holds the actor, and wrong if the task's own method has failed. Then it gets a
-frozen copy of the saved state, so a change raises where it is made. What the thread of a failed turn changes through a
-kept reference is undone when it has ended.
+A change by such a task is committed in the next round of the event loop. That is impossible while a call has unsaved
+changes or a thread, or while a transaction has locked the actor. It is wrong if the method that started the task has
+failed. In these cases the task gets a frozen copy of the saved state, so the line that changes it raises. If the thread
+of a failed turn changes the state through a reference that it has kept, the change is undone when the thread has ended.
 
-A task that has kept a reference into the state never asks for it. So while the context of an ended turn is alive, the
-state is compared before each turn and at intervals.
+A task that has kept a reference into the state never reads `self.state`, so nothing announces its changes. While the
+context of an ended turn still exists, the state is therefore compared with its saved bytes before each turn and at
+intervals.
 """
 
 from __future__ import annotations
@@ -44,15 +45,15 @@ class Suspect(enum.IntEnum):
 
     NOBODY = 0
     TASK = 1  # until a comparison finds that no ended turn is alive
-    THREAD = 2  # it has no context to observe, so until the next look at the idle actor
+    THREAD = 2  # until the idle actor is next compared, because a thread has no context to observe
 
 
 @dataclass(eq=False, repr=False, slots=True)
 class BackgroundTasks:
-    """The background tasks of one activation.
+    """Decides when the background tasks of one activation may change the actor, and commits their changes.
 
     Attributes:
-        is_touched: one of them has asked for the state since the last `save`.
+        is_touched: a background task has accessed the state since the last `save`.
         ended: the ended turns that something still refers to. A WeakSet would cost each call three Python calls.
     """
 
@@ -83,7 +84,7 @@ class BackgroundTasks:
         self.is_touched = True
         if get_ident() == self._thread:
             host.loop.call_soon(self.catch_up, context=Context())
-        else:  # it changes the state at any time from now on
+        else:  # the thread may change the state at any time from now on
             host.loop.call_soon_threadsafe(self._watch_thread, context=Context())
         return True
 
@@ -105,14 +106,17 @@ class BackgroundTasks:
             self.save()
 
     def compare(self) -> None:
-        """Like `catch_up`, but also for references that tasks have kept. Nobody else may have changed the state."""
+        """Commit the changes of background tasks, also those made through a kept reference into the state.
+
+        Call it only when no turn or transaction has unsaved changes, because those would be committed too.
+        """
         if self.is_touched or (self._suspect and not self._running and not self.has_threads()):
             if self._suspect is not Suspect.THREAD:
                 self._suspect = Suspect.TASK if self.ended else Suspect.NOBODY
             self.save()
 
     def save(self) -> None:
-        """Commit what was changed outside of a turn."""
+        """Commit the changes that were made outside of any turn. If they cannot be saved, log that and undo them."""
         self.is_touched = False
         if not self._commits.is_alive:
             return
@@ -174,7 +178,7 @@ class BackgroundTasks:
             self._suspect = Suspect.NOBODY
 
     def restore(self) -> None:
-        """Return to the state of the last call that succeeded. Keep the object if possible: tasks may use it."""
+        """Reset the state to that of the last successful call. An unchanged state object stays if tasks may use it."""
         if not self._commits.is_alive:
             return
         if self._timer is not None:

@@ -1,13 +1,15 @@
-"""The write buffer of an activation: the changes to its rows that the store may not have yet.
+"""The write buffer, which lets an activation read its own changes to rows before the store has them.
 
-A row is what the first of these says about it:
+A read looks for a row in these places, in this order:
 
-    pending     the changes since the last accepted one. `savepoint` and `return_to` undo them.
+    pending     the changes since the last accepted change. `savepoint` and `return_to` undo them.
     in flight   the accepted changes, until they are `committed`
-    the store   a page that was read at some version of the record
+    the store   a page of rows that was read at some version of the record
 
-A change says what a row becomes, not how it differs. So it does no harm to lay it over a page that has it already, and
-a page is good as long as the buffer still has every change that the page lacks.
+A change holds a row's new value, not a difference. So it does no harm to apply a change to a page that has it already,
+and a page is usable as long as the buffer still has every change that the page lacks.
+
+A *space* is a named group of an actor's rows, such as a collection. All rows below the *floor* of a space are deleted.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from typing import Final, TypeAlias
 from orbit_lite.model._limits import rows_problem
 from orbit_lite.model._rows import PAGE_ITEMS, RowPage, SpaceChange, size_of
 
-#: By space. They are never modified.
+#: Changes to rows, by the name of their space. Such a mapping is never modified.
 Changes: TypeAlias = Mapping[str, SpaceChange]
 NO_CHANGES: Final[Changes] = {}
 
@@ -39,7 +41,11 @@ IN_STORE: Final = _InStore.IN_STORE
 
 
 class _Layer:
-    """Consecutive changes to one space, merged into one. size: the bytes of its keys and values."""
+    """Consecutive changes to one space of rows, merged into a single change.
+
+    Attributes:
+        size: the total bytes of its keys and values.
+    """
 
     __slots__ = ("_order", "floor", "header", "is_cleared", "rows", "size")
 
@@ -82,7 +88,12 @@ class _Layer:
 
 
 class View:
-    """What the buffer says about one space, until the buffer changes. hides_store: no stored row is left."""
+    """A read-only view of the buffered changes to one space of rows. It is valid until the buffer changes.
+
+    Attributes:
+        floor: all rows with a smaller key are deleted.
+        hides_store: the space was cleared, so no row in the store counts any more.
+    """
 
     __slots__ = ("_layers", "floor", "hides_store")
 
@@ -95,7 +106,7 @@ class View:
                 self.floor, self.hides_store = max(self.floor, layer.floor), layer.is_cleared
 
     def get(self, key: bytes) -> bytes | _InStore | None:
-        """Return a row's value, or None if there is no such row."""
+        """Return a row's value, None if the row is deleted, or `IN_STORE` if the buffer does not know the row."""
         if key < self.floor:
             return None
         for layer in self._layers:
@@ -119,7 +130,7 @@ class View:
 
 
 class Gaps:
-    """The ranges of a space in which scans have found only deleted rows, so that no scan passes those again."""
+    """The key ranges in which scans of a space have found only deleted rows. Later scans skip these ranges."""
 
     __slots__ = ("_bounds",)
 
@@ -127,7 +138,7 @@ class Gaps:
         self._bounds: list[bytes] = []  # the start and the end of each, in order
 
     def note(self, start: bytes, end: bytes, *, is_empty: bool) -> None:
-        """Note whether the keys with start <= key < end are a gap."""
+        """Add the range start <= key < end to the gaps if `is_empty`, or else remove it from the gaps."""
         low, high = bisect_left(self._bounds, start), bisect_right(self._bounds, end)
         self._bounds[low:high] = [bound for bound, at in ((start, low), (end, high)) if at % 2 != is_empty]
 
@@ -139,13 +150,15 @@ class Gaps:
 
 @dataclass(slots=True)
 class Tally:
-    """Counts the rows of a space without a floor, although a write does not say whether its row existed.
+    """Counts the rows of a space, given a stored count and the buffered writes. The space must have no floor.
+
+    A write does not say whether its row existed before, so the store must be asked about each written key.
 
     Attributes:
-        version: of the record that was counted. None: the buffer hides all of its rows.
-        total: the count, once `unknown` is empty.
-        counted: whether `total` includes a key.
-        unknown: whether a row exists now, for the keys that the store must still be asked about.
+        version: the version of the record whose rows were counted, or None if the buffer hides all stored rows.
+        total: the number of rows. It is correct once `unknown` is empty.
+        counted: for each key, whether `total` includes its row.
+        unknown: for each key that the store must still be asked about, whether its row exists now.
     """
 
     version: int | None
@@ -155,25 +168,25 @@ class Tally:
 
     @classmethod
     def of(cls, view: View, page: RowPage | None) -> Tally:
-        """Begin with the count in a page. It may be None if the view hides the store."""
+        """Return a tally that starts from a page's row count. The page may be None if the view hides the store."""
         if page is None or view.hides_store:
             changed = view.changed()
             return cls(None, sum(changed.values()), changed)
         return cls(page.version, page.count or 0, unknown=view.changed())
 
     def question(self) -> Sequence[bytes]:
-        """Return keys for which `learn` needs a page."""
+        """Return the next keys to read from the store. Pass the resulting page to `learn`."""
         return list(islice(self.unknown, PAGE_ITEMS))
 
     def learn(self, page: RowPage) -> None:
-        """Take note of stored rows. The page must have the tally's version."""
+        """Update the count from a page that shows which written rows are stored. It must have the tally's version."""
         for key, value in page.rows:
             if key in self.unknown:
                 self.counted[key] = value is not None
                 self.note(key, exists=self.unknown.pop(key))
 
     def note(self, key: bytes, *, exists: bool) -> None:
-        """Take note of a write."""
+        """Update the count for a row that was written or deleted."""
         if self.version is None or key in self.counted:
             self.total += exists - self.counted.get(key, False)
             self.counted[key] = exists
@@ -183,14 +196,16 @@ class Tally:
 
 @dataclass(eq=False, repr=False, slots=True)
 class WriteBuffer:
-    """Begins with the header of each space, as the claim has found it.
+    """The changes to one actor's rows that the store may not have yet.
+
+    The constructor takes the header of each space of rows, as the activation's claim returned it.
 
     Attributes:
-        lock: held by code that may run beside the thread of a blocking method.
+        lock: taken by code that may run at the same time as the thread of a blocking method.
         kept: the pending changes of the calls that have succeeded.
-        tallies: by space, the count of its rows with the pending changes. Writes keep it up to date.
-        gaps: by space, and by whether the pending changes count. Writes keep them up to date, too.
-        bytes_in_flight: about the memory that the changes in flight take.
+        tallies: the row count of each space, including the pending changes. Writes keep it up to date.
+        gaps: the empty key ranges, by space and by whether the pending changes count. Writes keep them up to date.
+        bytes_in_flight: an estimate of the memory that the changes in flight take.
     """
 
     _headers: dict[str, bytes]
@@ -202,7 +217,7 @@ class WriteBuffer:
     _pending: dict[str, _Layer] = field(default_factory=dict)
     _savepoint: Changes | None = field(default_factory=lambda: NO_CHANGES)  # `_pending` as changes; None after a write
     _in_flight: list[tuple[int, Changes, int]] = field(default_factory=list)  # version, changes, bytes
-    #: `_in_flight`, for the spaces that were read since it shrank.
+    #: A cache of `_in_flight`, merged by space. It has the spaces that were read since their last commit.
     _merged: dict[str, _Layer | None] = field(default_factory=dict)
     #: By space: the version of the last change that has left the buffer.
     _dropped: dict[str, int] = field(default_factory=dict)
@@ -219,7 +234,7 @@ class WriteBuffer:
         return self._headers.get(space, b"") if layer is None or layer.header is None else layer.header
 
     def view(self, space: str, *, with_pending: bool = True) -> View:
-        """Return the changes to a space that a page may lack."""
+        """Return the buffered changes to a space, which a page read from the store may lack."""
         if not self.header(space, with_pending=with_pending):
             return _EMPTY
         if space not in self._merged:
@@ -250,7 +265,13 @@ class WriteBuffer:
         return self._savepoint is not self.kept
 
     def problem_with(self, space: str, change: SpaceChange, *, share: int = 1) -> str:
-        """Return the limit that the pending changes would pass with this one. share: allow only this part of it."""
+        """Describe the limit that the pending changes would exceed with this change added, or return "" if they fit.
+
+        Args:
+            space: the space that the change writes to.
+            change: the change to check.
+            share: divides the limits; 2 allows half of them.
+        """
         count, size = len(change.rows), size_of(change.rows)
         for name, layer in self._pending.items():
             if name != space:
@@ -261,7 +282,7 @@ class WriteBuffer:
         return rows_problem(count * share, size * share)
 
     def write(self, space: str, change: SpaceChange) -> None:
-        """Add a change. It has no rows below the floor of its space."""
+        """Add a change to the pending changes. It must have no rows below the floor of its space."""
         if (layer := self._pending.get(space)) is None:
             layer = self._pending[space] = _Layer()
         layer.apply(change)
@@ -277,7 +298,7 @@ class WriteBuffer:
                     gaps.note(key, key + b"\0", is_empty=False)
 
     def savepoint(self) -> Changes:
-        """Return the pending changes."""
+        """Return a snapshot of the pending changes, which `return_to` can restore."""
         if self._savepoint is None:
             with self.lock:
                 self._savepoint = {
@@ -287,7 +308,7 @@ class WriteBuffer:
         return self._savepoint
 
     def return_to(self, savepoint: Changes) -> None:
-        """Make these the pending changes."""
+        """Replace the pending changes by a snapshot from `savepoint`."""
         if savepoint is not self._savepoint:
             with self.lock:
                 for space in self._pending:
@@ -298,11 +319,11 @@ class WriteBuffer:
                 self._savepoint = savepoint
 
     def keep(self) -> None:
-        """Note that a call has succeeded."""
+        """Remember the pending changes as those of successful calls, so that a later failed call does not undo them."""
         self.kept = self.savepoint()
 
     def roll_back(self) -> None:
-        """Drop all pending changes, also the kept ones."""
+        """Drop all pending changes, also those of successful calls."""
         self.return_to(NO_CHANGES)
         self.kept = NO_CHANGES
 

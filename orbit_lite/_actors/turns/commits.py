@@ -1,4 +1,7 @@
-"""The commits of one activation. Each builds on the one before, so the activation ends when one is lost."""
+"""Sends an activation's changes to the store without waiting for each to become durable.
+
+Each commit builds on the commit before it, so the activation ends when a commit is lost.
+"""
 
 from __future__ import annotations
 
@@ -30,20 +33,20 @@ _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds between the first two attempts while a unique index is filled. The pause doubles.
 _FIRST_PAUSE = 0.05
-#: Seconds between two such attempts at most.
+#: The longest pause between two such attempts, in seconds.
 _MAX_PAUSE = 1.0
 #: Seconds for which a hook waits for the index. A method has its call's time limit.
 _HOOK_TIMEOUT = 5.0
 
 
 class Commits:
-    """The commits of one activation.
+    """Sends the commits of one activation to the store, and ends the activation if a commit fails.
 
     Attributes:
-        is_alive: the activation lasts.
-        last: the last commit, until it is durable.
-        undecided: a commit that the store may yet refuse for a unique key.
-        observer: hears of each commit.
+        is_alive: False once the activation has ended.
+        last: the latest commit, or None once it is durable.
+        undecided: a commit that the store may yet refuse, because it takes a key of a unique index.
+        observer: is notified of each commit.
     """
 
     __slots__ = ("_activation", "_host", "_records", "_state", "is_alive", "last", "observer", "undecided")
@@ -59,7 +62,7 @@ class Commits:
         self.observer: Observer | None = None
 
     def add(self, change: Change) -> None:
-        """Commit a change, and build on it at once."""
+        """Start to commit a change. The next call builds on the change at once, before it is durable."""
         commit = self._records.commit(ChangeSet((change,)))
         self.last = commit = commit if isinstance(commit, asyncio.Future) else asyncio.ensure_future(commit)
         when_done(commit, self._committed)
@@ -68,7 +71,13 @@ class Commits:
         self.accept(change)
 
     def try_out(self, change: Change, running: Sequence[Any], decide: Callable[[Change | None], object]) -> None:
-        """Commit a change as `undecided`, while the running turns keep the actor. decide: see `Turns.decide`."""
+        """Start a commit that the store may refuse for a unique key. Until the store decides, it is `undecided`.
+
+        Args:
+            change: the change to commit. Nothing builds on it yet.
+            running: the turns in progress, which keep the actor busy until the decision.
+            decide: is called with the change if the store takes it, or with None if the store refuses it.
+        """
 
         def decided(commit: asyncio.Future[None]) -> None:
             self.undecided = None
@@ -107,7 +116,7 @@ class Commits:
         return await commit
 
     def accept(self, change: Change) -> None:
-        """Build on a change that is committed, or on its way."""
+        """Notify the observer of a change that is committed or being committed, and let later calls build on it."""
         if self.observer is not None:
             self.observer.note(change, self.last, self._state.deleted_rows)
         self._activation.accept(change, now=self._host.loop.time)
@@ -138,7 +147,10 @@ class Commits:
             self._host.on_lost(reason)
 
     async def check_record(self) -> None:
-        """`lose` the activation if the store lacks one of its commits, or has a later claim. Wait out an outage."""
+        """End the activation if the stored record lacks one of its commits, or was claimed by a later activation.
+
+        During an outage of the store, retry until the record can be read.
+        """
         activation = self._activation
         while self.is_alive:
             version = activation.version
@@ -161,7 +173,7 @@ class Commits:
 
     @property
     def is_congested(self) -> bool:
-        """Whether so many changed rows wait for the store that the actor must `make_room`."""
+        """Whether the changed rows that wait for the store take so much memory that the actor must `make_room`."""
         return self._activation.buffer.bytes_in_flight > LARGEST_ROWS
 
     async def make_room(self) -> None:

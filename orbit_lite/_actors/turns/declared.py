@@ -28,7 +28,7 @@ from orbit_lite._values.record import Upgrade, upgraded
 from orbit_lite.errors import ConfigurationError, SerializationError, quote
 from orbit_lite.model._limits import LONGEST_ROW_KEY
 
-#: Bytes of a sample key. Of a longer one, the header has only the first byte.
+#: The most bytes of the sample key in a header. Only the first byte of a longer key is saved there.
 _LONGEST_SAMPLE = 200
 
 
@@ -37,12 +37,12 @@ class Misuse(BadState, TypeError):
 
 
 def key_of_position(position: int) -> bytes:
-    """Return the key of a list's item."""
+    """Return the row key of the list item at this position."""
     return position.to_bytes(8)
 
 
 def position_of_key(key: bytes) -> int:
-    """Return the position of a list's item."""
+    """Return the position of the list item with this row key."""
     return int.from_bytes(key)
 
 
@@ -58,16 +58,18 @@ def positions_in(header: bytes) -> range:
 
 @dataclass(frozen=True, eq=False)
 class Declared:
-    """One collection of an actor's class. Its annotation is read on first use: it may name classes that follow.
+    """The declaration of one `DurableDict` or `DurableList` in an actor's class.
+
+    Its annotation is read on first use, because it may name classes that are defined later.
 
     Attributes:
         owner: the actor's class.
-        name: the attribute.
-        space: the name under which it is saved.
+        name: the name of the attribute.
+        space: the name under which the collection is saved.
         kind: "dict" or "list".
-        spaces: those of all collections of the class.
-        upgrades: migrate the JSON of older values.
-        hint: its type, if the attribute has no annotation.
+        spaces: the saved names of all collections of the class.
+        upgrades: functions that migrate the JSON of older values.
+        hint: the collection's type, if the attribute has no annotation.
         slot: the slot that the class had under this name, if any.
     """
 
@@ -86,7 +88,7 @@ class Declared:
 
     @property
     def value_hint(self) -> Any:
-        """The annotation of its values."""
+        """The annotated type of the collection's values."""
         return self._arguments[1]
 
     @cached_property
@@ -100,7 +102,7 @@ class Declared:
         return None if self._constrained[0] == self._arguments[0] else form_of(self._constrained[0])
 
     def encode_new(self, key: object) -> bytes:
-        """Like `encode`, for a key that is set: it must satisfy the constraints of its annotation."""
+        """Check a key that is being set against the constraints of its annotation, and return its bytes."""
         if self._key_form is not None:
             try:
                 self._key_form.dump(key, f"a key of `{self.name}`")
@@ -118,7 +120,7 @@ class Declared:
 
     @cached_property
     def keys(self) -> Keys:
-        """The keys of a dict. Raises ConfigurationError."""
+        """The encoder and decoder of a dict's keys. Raises ConfigurationError if their type cannot be saved."""
         return keys_of(self._arguments[0])
 
     @cached_property
@@ -148,7 +150,10 @@ class Declared:
     # ------------------------------------------------------------ keys
 
     def encode(self, key: object, *, is_prefix: bool = False) -> bytes:
-        """Return the bytes of a dict's key, or those with which all keys of this prefix begin. Raises BadState."""
+        """Return the bytes of a dict's key. Raises BadState if the key has the wrong type or is too long.
+
+        With `is_prefix`, return the bytes with which all keys of this prefix begin.
+        """
         try:
             data = self.keys.prefix(key) if is_prefix else self.keys.encode(key)
             if len(data) > LONGEST_ROW_KEY:
@@ -158,14 +163,14 @@ class Declared:
         return data
 
     def decode(self, key: bytes) -> Any:
-        """Return a dict's key or a list's position. Raises BadState."""
+        """Return the dict key or list position that a saved row key stands for. Raises BadState."""
         try:
             return position_of_key(key) if self.kind == "list" else self.keys.decode(key)
         except Misfit as error:
             raise BadState(refused(f"a saved key of `{self.name}`", error).message) from error
 
     def row_name(self, key: bytes) -> str:
-        """Return a row as a program names it."""
+        """Return the expression by which a program names a row, such as `self.orders['a']`, for messages."""
         return f"self.{self.name}[{quote(repr(self.decode(key)), 80)}]"
 
     # ------------------------------------------------------------ headers
@@ -175,7 +180,7 @@ class Declared:
         return name_of(self._arguments[0])[:60]
 
     def dict_header(self, key: bytes) -> bytes:
-        """Return the header of a dict whose first key is this one."""
+        """Return the header to save for a dict, with its first key as the sample of the keys' type."""
         sample = key if len(key) <= _LONGEST_SAMPLE else key[:1]
         return json.dumps(["dict", self._key_type, sample.hex()], ensure_ascii=False).encode()
 
@@ -184,7 +189,7 @@ class Declared:
         return b'["list",' if self.kind == "list" else self.dict_header(b"").removesuffix(b'""]')
 
     def check_header(self, header: bytes) -> None:
-        """Raise BadState unless a space with this header has today's kind and keys."""
+        """Raise BadState if a saved header shows another kind of collection, or keys that today's type cannot read."""
         if not header or header.startswith(self._usual_start) or header in self._readable:
             return
         kind, key_type, sample = json.loads(header)
@@ -208,7 +213,13 @@ class Declared:
 
 
 def _upgraded(names: Sequence[str] | None, fields: dict[str, Any], upgrade: Upgrade) -> dict[str, Any]:
-    """Apply an upgrade to a value. names: the fields of today's class; None if values are no records."""
+    """Apply an upgrade function to the JSON of a collection's value.
+
+    Args:
+        names: the fields of today's value class, or None if the values have no fields.
+        fields: the saved JSON object, whose only member is "value".
+        upgrade: the user's function.
+    """
     value = fields["value"]
     if names is not None and isinstance(value, dict):
         return {"value": upgraded(value, upgrade, names)}

@@ -1,7 +1,8 @@
-"""Rolls back an actor's state with the transaction that its own turn has begun, while that turn goes on.
+"""Rolls back an actor's state when a transaction begun by its own method aborts, while the method goes on.
 
-The turn and the transaction share one state. So each change is attributed to the side that has used the state last. A
-rollback undoes the changes made inside, and fails the turn if it would also undo one made outside.
+The method's turn and the transaction share one state. So each change is attributed to the side that has used the state
+last. A rollback undoes the changes made inside the transaction. It fails the turn if it would also undo a change made
+outside.
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ from orbit_lite._actors.turns.writers import Turn
 
 
 class Enlistment:
-    """The state's part in one attempt. It ends when both the attempt's function and its lock have.
+    """Tracks an actor's state during one attempt of a transaction that the actor's own turn has begun.
+
+    It ends when the attempt's function has ended and the attempt's lock on the actor is released.
 
     Args:
-        turn: has begun the transaction.
+        turn: the turn that has begun the transaction.
         run: the attempt.
-        wound: ends the attempt, unless its commit is proposed.
+        wound: aborts the attempt, unless its commit is already proposed.
     """
 
     def __init__(self, turn: Turn, run: Joined, wound: Callable[[], None]) -> None:
@@ -31,11 +34,11 @@ class Enlistment:
         self._turns.background.catch_up()
         self._before = self._state.savepoint()
         self._is_locked = True
-        self._is_running = True  # the attempt's function
+        self._is_running = True  # the attempt's function has not ended
         self._is_proposed = False
         self._is_committed = False
         self._counts = False  # a commit makes the method's call take effect
-        self._is_inside = True  # the side that has used the state last
+        self._is_inside = True  # the state was last used inside the transaction
         self._seen: Savepoint | None = self._before
         self._changed_inside = False
         self._used_outside = False
@@ -61,7 +64,7 @@ class Enlistment:
         self._end()
 
     def unlocked(self, *, is_committed: bool) -> None:
-        """Note the end of the attempt's lock on the actor."""
+        """Note that the attempt has released its lock on the actor."""
         self._is_locked = False
         self._is_committed = is_committed
         self.turn.call.has_counted |= is_committed and self._counts

@@ -1,4 +1,4 @@
-"""Makes a copy of a state refuse all changes, so that the line which tries one raises."""
+"""Makes a copy of an actor's state read-only, so that a change which could not be saved raises where it is made."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def refuse_change(*_: object, **__: object) -> NoReturn:
 
 
 def freeze(value: Any) -> Any:
-    """Return an equal value that refuses changes at any depth. The given value must not be used any more."""
+    """Return an equal value that refuses changes at any depth. The argument is consumed: do not use it afterwards."""
     cls: Any = type(value)
     if isinstance(value, tuple):
         return tuple.__new__(cls, map(freeze, value))
@@ -43,7 +43,7 @@ def freeze(value: Any) -> Any:
 
 
 def thaw(value: Any) -> Any:
-    """Replace the frozen parts of a value by ordinary copies, and return it. All its mutable parts stay the same."""
+    """Replace the frozen parts of a value by ordinary copies, and return it. Its mutable parts keep their identity."""
     cls: Any = type(value)
     if value.__class__ is not cls:
         return deepcopy(value)
@@ -89,7 +89,10 @@ def _freeze_container(value: Any) -> Any:
 
 @cache
 def _frozen_class(cls: Any) -> Any:
-    """Return a subclass whose instances refuse changes, and pass for those of `cls`. Their copies are ordinary."""
+    """Return a subclass of `cls` whose instances refuse changes, and report `cls` as their class.
+
+    Copies of these instances are ordinary, mutable instances of `cls`.
+    """
     if issubclass(cls, _CONTAINERS):
         members: dict[str, Any] = {name: refuse_change for name in CHANGING if hasattr(cls, name)}
         members["__new__"] = lambda _, *args, **named: cls(*args, **named)

@@ -1,4 +1,7 @@
-"""How a feature of a higher floor takes part in an activation, which knows nothing of that feature."""
+"""Interfaces through which higher layers, such as workflows and subscriptions, take part in an activation.
+
+With them, this package needs no import of those layers.
+"""
 
 from __future__ import annotations
 
@@ -10,33 +13,33 @@ from orbit_lite.model import Change
 
 
 class Attachment(ABC):
-    """What a feature keeps in memory for one activation; see `Turns.attachment`."""
+    """An object that a higher layer, such as workflows, keeps in memory for one activation (`Turns.attachment`)."""
 
     __slots__ = ()
 
     @abstractmethod
     def close(self) -> None:
-        """Stop all work in the background, because the activation ends. Its last hook has not run yet."""
+        """Stop all work in the background, because the activation ends. This runs before `on_deactivate`."""
 
 
 class Observer(ABC):
-    """Hears of each commit of one activation; see `Commits.observer`."""
+    """A listener that is notified of each commit of one activation (`Commits.observer`)."""
 
     __slots__ = ()
 
     @property
     @abstractmethod
     def is_used(self) -> bool:
-        """Whether anyone listens, so that the actor is not idle."""
+        """Whether the observer has subscribers, in which case the actor does not count as idle."""
 
     @abstractmethod
     def note(self, change: Change, commit: asyncio.Future[None] | None, deleted_rows: Changes) -> None:
-        """Hear of a change before the activation builds on it.
+        """Receive a change before the activation builds on it.
 
         Args:
-            change: what is committed.
-            commit: done when the change is durable; None: it is already.
-            deleted_rows: what the turn had written when it deleted the state.
+            change: the change that is committed.
+            commit: a future that is done when the change is durable, or None if it is durable already.
+            deleted_rows: the rows that the turn had written when it deleted the state.
         """
 
     @abstractmethod

@@ -13,7 +13,7 @@ from orbit_lite.model import AddressableReference
 
 @dataclass(eq=False, repr=False, slots=True)
 class Host:
-    """One instance of a durable actor on a node."""
+    """The surroundings of one activation of a durable actor: its instance, event loop, mailbox and node."""
 
     reference: AddressableReference
     #: None once the activation has ended, which breaks the cycle through the instance's context.
@@ -22,11 +22,11 @@ class Host:
     mailbox: Mailbox
     #: The actor system, as in `ActorCall.owner`.
     owner: object
-    #: Returns whether no other node may run the actor now.
+    #: Returns whether this node is the only node that may run the actor now.
     is_exclusive: Callable[[], bool]
-    #: Gets the reason when the store has failed the activation, and must end it.
+    #: Is called with the reason when the store has failed the activation. It must end the activation.
     on_lost: Callable[[str], None]
-    #: Gets what a read of the running code has raised, and the `time.monotonic` of its start.
+    #: Is called with the error of a failed read from the store, and the `time.monotonic` at which the read began.
     on_failed_read: Callable[[BaseException, float], None] = lambda _error, _began: None
 
     def admits_tasks(self) -> bool:
@@ -35,5 +35,5 @@ class Host:
 
     @property
     def is_deactivating(self) -> bool:
-        """Whether the activation ends."""
+        """Whether the actor is being deactivated."""
         return self.mailbox.state is MailboxState.RETIRING

@@ -7,7 +7,7 @@ from typing import Final
 
 
 class Phase(enum.StrEnum):
-    """Where a turn is."""
+    """The stage that a turn (one run of a method or hook) has reached."""
 
     RUNNING = "running"  # its changes are its own, and its transactions include the actor
     RETURNED = "returned"  # its transactions end, then its change is checked and committed
@@ -17,14 +17,14 @@ class Phase(enum.StrEnum):
 
 
 class Event(enum.StrEnum):
-    """What happens to a turn."""
+    """An event that moves a turn to its next phase."""
 
     RETURN = "return"
     KEEP = "keep"
     FAIL = "fail"
 
 
-#: For speed: see `mailbox.IDLE`.
+#: For speed: a global is faster to read than a member of an enum.
 RUNNING, RETURNED, KEPT, RAISED, REJECTED = Phase
 RETURN, KEEP, FAIL = Event
 

@@ -1,8 +1,8 @@
-"""Tells a new call from one whose message has come before, as when a proxy sends it again.
+"""Detects calls that an actor has already answered, as when a proxy sends a message again.
 
 Only the store knows all answers, and a read for each call would slow a busy actor. But our own callers number their
-calls (`call_ids`), so each answer is saved with the highest number of its caller. An activation reads that once: a call
-with a higher number is new, unless the activation has answered it itself. All other calls are looked up.
+calls (`call_ids`), so each answer is saved with the highest number of its caller. An activation reads that number once.
+A call with a higher number is new, unless the activation has answered it itself. All other calls are looked up.
 """
 
 from __future__ import annotations
@@ -21,34 +21,37 @@ from orbit_lite.model.records import delivery_of
 #: The id of one of our callers' calls, or of a call that it has caused.
 _NUMBERED = re.compile(r"([\w-]{12})-([0-9]{1,18})(?:\.|\Z)").match
 _NESTED = re.compile(r"\.[0-9a-f]+-[0-9]+\Z").search
-#: The ids that an activation keeps: few if it is idle, and many while commits are in flight.
+#: How many call ids an activation keeps: few if it is idle, and many while commits are in flight.
 _FEW, _MANY = 16, 1_024
 
 
 def is_chosen(call_id: str) -> bool:
-    """Return whether a client has chosen the id itself. It then counts like an idempotency key."""
+    """Return whether a client has chosen the call's id itself. Such an id counts like an idempotency key."""
     return bool(call_id) and not (_NUMBERED(call_id) or call_id[0] in "@=" or _NESTED(call_id))
 
 
 def method_note_id(call_id: str) -> str | None:
-    """Return the id under which the method of a call is saved, if its caller has chosen its key or id."""
+    """Return the id under which a call's method name is saved, or None unless the caller chose a key or the id.
+
+    For a call with an idempotency key, this is the id of the key reservation.
+    """
     return METHOD_OF + call_id if is_chosen(call_id) else reservation_id(call_id)
 
 
 class Repeats:
-    """What one activation knows of the ids that its actor has answered."""
+    """Remembers enough about an actor's answered calls to recognise most new calls without a read from the store."""
 
     __slots__ = ("_floors", "_forgotten", "_highest", "_recent")
 
     def __init__(self) -> None:
         self._recent: set[str] = set()
-        self._highest: dict[str, float] = {}  # by caller
+        self._highest: dict[str, float] = {}  # the highest answered call number of each caller
         self._floors: dict[str, float] = {}  # the same without the recent ids
         self._forgotten: asyncio.Future[None] | None = None  # the last commit of the ids that are not recent
 
     @classmethod
     def of_new_actor(cls, call_id: str) -> Repeats:
-        """Return the knowledge that the actor has never answered a call's caller."""
+        """Return the `Repeats` of an actor without a record, which has never answered the caller of this call."""
         repeats = cls()
         note = repeats.missing_note(call_id)
         if note:
@@ -56,28 +59,36 @@ class Repeats:
         return repeats
 
     def is_new(self, call_id: str) -> bool:
-        """Return whether a call that claims to be a first attempt surely has no answer."""
+        """Return whether a call that claims to be a first attempt is certain not to have been answered before."""
         if (parts := _NUMBERED(call_id)) is None:
             return call_id[0] == "@"  # only nodes make these, and they know their attempts
         return int(parts[2]) > self._floors.get(parts[1], math.inf) and call_id not in self._recent
 
     def trim(self, last_commit: asyncio.Future[None] | None) -> None:
-        """Bound the memory, between two turns."""
+        """Forget the recent call ids, or the callers, if there are too many. Call it between two turns."""
         if len(self._highest) > _MANY or len(self._recent) > (_FEW if last_commit is None else _MANY):
             if len(self._highest) > _MANY:
                 self._highest.clear()
             self._recent, self._floors, self._forgotten = set(), self._highest.copy(), last_commit
 
     def may_be_unsaved(self, call_id: str) -> bool:
-        """Return whether the store may still lack what it is asked about this call."""
+        """Return whether this call may have an answer whose commit has not reached the store yet."""
         return call_id in self._recent or not (self._forgotten is None or self._forgotten.done())
 
     def missing_note(self, call_id: str) -> str | None:
-        """Return the id of the answer that `learn` needs before this call may run, if any."""
+        """Return the id under which the store has the highest call number of this call's caller, for `learn`.
+
+        Return None if that number is already known, or if the call is not numbered.
+        """
         return NOTE + parts[1] if (parts := _NUMBERED(call_id)) and parts[1] not in self._highest else None
 
     def learn(self, note: str, answer: str | None) -> None:
-        """Take a caller's highest number from the store. If that was erased, any number may have an answer."""
+        """Remember a caller's highest call number, as read from the store.
+
+        Args:
+            note: the id that `missing_note` returned.
+            answer: the text saved under that id, if any. If the number was erased, any call may have an answer.
+        """
         caller = note.removeprefix(NOTE)
         self._highest[caller] = self._floors[caller] = (
             int(answer) if answer and answer.isdigit() else math.inf if answer else -1
@@ -86,7 +97,11 @@ class Repeats:
     def to_save(
         self, call: ActorCall, answer: str, methods: Mapping[str, Method]
     ) -> tuple[Mapping[str, str], Mapping[str, str]]:
-        """Remember a call's answer. Return the `answers` and the `repeated` of the change that saves it."""
+        """Remember that a call is answered, and return the entries to save for it.
+
+        Returns:
+            The arguments `answers` and `repeated` of the `Change` that saves the answer.
+        """
         if not call.id:
             return {}, {}
         answers = {call.id: answer}
@@ -95,12 +110,12 @@ class Repeats:
         note_id = None if notes else method_note_id(call.id)
         if note_id or (form is not None and delivery_of(call.id) is None):
             notes[note_id or METHOD_OF + call.id] = f'"{call.method}"{"" if form is None else form.stamp()}'
-        if call.attempt and not note_id:  # with one, each attempt asks the records, so no activation need inherit it
+        if call.attempt and not note_id:  # with a note, each attempt asks the store, so nothing need be inherited
             return notes, answers
         return answers | notes, {}
 
     def add(self, call_id: str) -> dict[str, str]:
-        """Remember a call that gets an answer. Return what to save beside that."""
+        """Remember the id of an answered call. Return the entry that saves its caller's highest call number, if any."""
         self._recent.add(call_id)
         if (parts := _NUMBERED(call_id)) is None or (caller := parts[1]) not in self._highest:
             return {}

@@ -1,9 +1,9 @@
-"""Which transaction a call belongs to.
+"""Finds the transaction to which a call belongs.
 
-A transaction owns every call that begins inside it. The code inside is a `Scope`: the transaction's function, a nested
-one, or a method that either has called. A context variable holds the scope, so it also covers the tasks and threads
-that this code starts. Once the code has ended, their calls are refused. Only the tasks of a method that has returned
-leave the transaction, since they belong to the actor.
+A transaction owns every call that begins inside it. The code inside is a `Scope`: the transaction's function, the
+function of a nested transaction, or a method that either has called. A context variable holds the scope, so it also
+covers the tasks and threads that this code starts. Once the code has ended, the calls of these tasks are refused. The
+exception is the tasks of a method that has returned: they leave the transaction, since they belong to the actor.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ _Result = TypeVar("_Result")
 
 
 class Joined(Protocol):
-    """One attempt of a transaction, for its calls. owner: the node or client whose calls belong to it."""
+    """The interface through which code inside a transaction reaches the transaction's current attempt.
+
+    Attributes:
+        owner: the node or client whose calls belong to the transaction.
+    """
 
     owner: object
 
@@ -35,22 +39,33 @@ class Joined(Protocol):
         ...
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """Begin a nested transaction with an id (result None), or end it with its result as JSON text.
+        """Begin or end a nested transaction that has an id. Raises OrbitError.
 
-        Return the id's outcome: if it has committed, or has ended in this attempt, nothing begins. Raises OrbitError.
+        Args:
+            transaction: the id of the nested transaction.
+            result: None to begin it, or its result as JSON text to end it.
+
+        Returns:
+            The outcome known for the id. If it has committed, or has ended in this attempt, nothing begins.
         """
         ...
 
     def spoil(self, flaw: str) -> None:
-        """Note that the transaction must not commit, nor run again."""
+        """Make the transaction fail without a commit or a retry. `flaw` says why."""
         ...
 
 
 class Scope:
-    """Code inside one attempt. id: that of the transaction whose function it is, if that has one.
+    """A function or method that runs inside one attempt of a transaction, with the tasks that it starts.
 
-    parent: the scope in which a nested transaction began. calls, nested: how many of those that began here are open.
-    has_nested: whether any nested transaction began here. is_released: it is a method's, which has returned.
+    Attributes:
+        run: the attempt.
+        id: the transaction's id, if the scope is the function of a transaction that has an id.
+        parent: for a nested transaction, the scope in which it began.
+        calls: how many calls that began in this scope are still open.
+        nested: how many nested transactions that began in this scope are still open.
+        has_nested: whether any nested transaction began in this scope.
+        is_released: the scope is that of a method which has returned, so its tasks have left the transaction.
     """
 
     __slots__ = (
@@ -80,11 +95,11 @@ class Scope:
 
     @property
     def has_ended(self) -> bool:
-        """Whether nothing may begin here any more."""
+        """Whether this scope or its parent has ended, so that no call or nested transaction may begin in it."""
         return bool(self._ending) or (self.parent is not None and self.parent.has_ended)
 
     def is_within(self, id: str) -> bool:
-        """Return whether the transaction of this id is the scope's own, or one around it."""
+        """Return whether this scope, or a scope in which it is nested, is the transaction with this id."""
         return self.id == id or (self.parent is not None and self.parent.is_within(id))
 
     def end(self, *, has_returned: bool) -> None:
@@ -100,11 +115,11 @@ class Scope:
         self.is_released, self._ending = has_returned, "" if has_returned else "failed"
         if self.nested:
             self.run.spoil("a method ended before its nested transaction had: await it")
-        elif self.has_nested and not has_returned:  # its actor is rolled back, and the others of that one are not
+        elif self.has_nested and not has_returned:  # its actor is rolled back, but not the nested one's other actors
             self.run.spoil("a method raised after its nested transaction")
 
     def check(self, what: str) -> None:
-        """Raise TransactionAborted if the scope has ended. what: the thing that begins."""
+        """Raise TransactionAborted if the scope has ended. `what` names the refused operation in the message."""
         if self.has_ended:
             problem = f"{what} began in a task that outlived its transaction: await all tasks in the function"
             if self._ending == "returned":  # `gather` drops the error, and the task's earlier calls may commit
@@ -126,7 +141,7 @@ class Scope:
             self.calls -= 1
 
     async def in_loop(self, work: Coroutine[Any, Any, _Result]) -> _Result:
-        """Do work in the transaction's event loop, from any thread."""
+        """Run a coroutine in the transaction's event loop and return its result. Any thread's loop may await this."""
         if asyncio.get_running_loop() is self.loop:
             return await work
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, self.loop))
@@ -137,7 +152,7 @@ current_scope: contextvars.ContextVar[Scope | None] = contextvars.ContextVar("or
 
 
 def scope_of(owner: object) -> Scope | None:
-    """Return the scope of the running code's calls through this node or client; None: they are ordinary."""
+    """Return the transaction scope that the running code's calls through this node or client belong to, or None."""
     scope = current_scope.get()
     while scope is not None and not scope.is_released:
         if scope.run.owner is owner:

@@ -15,7 +15,10 @@ _get_scope = current_scope.get
 
 
 class StateAttribute(StateSlot):
-    """Acts as a plain attribute on instances that no node hosts. `get` and `set` bypass the checks."""
+    """The descriptor that replaces `state` in an actor's class, and checks that the running code may change the state.
+
+    On an instance that no node hosts, it acts as a plain attribute. `get` and `set` bypass the checks.
+    """
 
     __slots__ = ()
 
@@ -64,7 +67,7 @@ class StateAttribute(StateSlot):
 
 
 def turns_of(instance: Any) -> Turns | None:
-    """Return the turns of an instance, or None if no node hosts it."""
+    """Return the `Turns` of an actor instance, or None if no node hosts the instance."""
     try:
         recorder = object.__getattribute__(instance, "context").recorder  # its `__getattr__` may ask for the state
     except AttributeError:

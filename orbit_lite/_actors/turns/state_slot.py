@@ -9,10 +9,10 @@ ABSENT: Any = object()
 
 
 class StateSlot:
-    """Reads and writes the `state` of a class's instances, without asking who may.
+    """Reads and writes the `state` attribute of a class's instances, without checking who may change it.
 
     Args:
-        inner: what the class has under this name: a default, a slot, a property, or ABSENT.
+        inner: what the class defines under the name `state`: a default, a slot, a property, or ABSENT.
     """
 
     __slots__ = ("_inner", "_is_in_dict")

@@ -1,13 +1,13 @@
 """Notices changes that user code makes in place to the values of collections.
 
-A value that was read or put in is tracked with its bytes. While its turn lasts it is *live*: as in a plain dict or
-list, a change to it is a change to its row. Afterwards it is *kept*: a change can no longer be saved or rolled back
-with the turn, so it is an error, unless the value is put in again. A value that is part of the state belongs to the
-state from then on, as it would after a new activation.
+A value that was read from a collection or put into it is tracked with its bytes. While its turn lasts it is *live*: as
+in a plain dict or list, a change to the value is a change to its row. Afterwards it is *kept*: a change can no longer
+be saved or rolled back with the turn, so it is an error, unless the value is put in again. A value that is part of the
+state belongs to the state from then on, as it would after a new activation.
 
-Tracking ends when nobody else refers to the value or to a mutable part of it. Reference counts tell that. On PyPy, and
-wherever they cannot be trusted, a turn that may write tracks its values until it ends, and only the latest kept ones
-follow.
+Tracking ends when reference counts show that no other code refers to the value or to a mutable part of it. On PyPy, and
+wherever the counts cannot be trusted, a turn that may write tracks its values until it ends. After that, only the
+latest kept values are tracked.
 """
 
 from __future__ import annotations
@@ -36,14 +36,19 @@ _Row: TypeAlias = tuple[str, bytes]
 
 #: Bytes that tracking a value costs besides its own, and the bytes after which unused live values are dropped.
 _PER_VALUE, _SWEEP_BYTES = 1_000, 1 << 20
-#: Rows whose kept values each turn compares, besides those that the last turns have added.
+#: How many rows with kept values each turn compares, besides the rows that the last turns have added.
 _WATCHED = 64
 _CONTAINERS = (list, dict, set, deque, bytearray, Mapping, StateCodec, Run)
 
 
 @dataclass(eq=False, repr=False, slots=True)
 class Tracked:
-    """The value of a row. written: its bytes when it was last compared. may_be_in_state: or a part of it."""
+    """The Python value of a collection's row, which is watched for changes in place.
+
+    Attributes:
+        written: the value's bytes when it was last compared.
+        may_be_in_state: the value, or a part of it, may also be part of the actor's state.
+    """
 
     declared: Declared
     key: bytes
@@ -68,7 +73,7 @@ class Tracked:
         return written
 
     def take_change(self) -> bool:
-        """Return whether the value has changed since it was last compared."""
+        """Return whether the value has changed since it was last compared, and remember its current bytes."""
         before = self.written
         try:
             self.written = self.dump()
@@ -78,7 +83,7 @@ class Tracked:
 
 
 class Live:
-    """The values that turns in progress use, one for each row."""
+    """The row values that running turns use, one for each row. A change to such a value is saved to its row."""
 
     __slots__ = ("_has_new", "_room", "_snapshot", "values")
 
@@ -89,16 +94,18 @@ class Live:
         self._snapshot: tuple[list[Any], Snapshot | None] | None = None
 
     def add(self, tracked: Tracked) -> None:
-        """Track a value, if it can change or its successor must inherit fields that its class does not know."""
+        """Track a value if it is mutable, or if it was saved with unknown fields that a replacement must inherit."""
         if tracked.can_change or tracked.codec.has_unknown:
             self.values[tracked.declared.space, tracked.key] = tracked
             self._room -= len(tracked.written) + _PER_VALUE
             self._has_new, self._snapshot = True, None
 
     def make_room(self, save: Callable[[Tracked], None], *, is_reading: bool = False) -> None:
-        """If enough values were added, `save` and drop those that nobody uses any more.
+        """If many values were added, `save` and stop tracking the values that no code refers to any more.
 
-        is_reading: no change would be saved anyway, so PyPy may drop values that are still used.
+        Args:
+            save: handles a value that may have changed.
+            is_reading: no change would be saved anyway, so PyPy may drop values that are still used.
         """
         if self._room < 0:
             self._snapshot = None
@@ -109,7 +116,7 @@ class Live:
             self._room = _SWEEP_BYTES + sum([len(each.written) + _PER_VALUE for each in self.values.values()])
 
     def flush(self, save: Callable[[Tracked], None]) -> None:
-        """`save` all values that may have changed, and drop those that nobody uses any more."""
+        """Call `save` for each value that may have changed, and stop tracking the values that no code refers to."""
         if self._snapshot is not None and (snapshot := self._snapshot[1]) and snapshot.matches(self._snapshot[0]):
             return
         if not self._has_new:  # as in a stream that yields what it has read: it flushes for each value
@@ -126,12 +133,18 @@ class Live:
             self.values = {row: tracked for row, tracked in self.values.items() if _used_parts(tracked)}
 
     def forget(self, space: str, change: SpaceChange, dropped: range) -> None:
-        """Stop tracking the values that a change replaces or deletes. dropped: the positions below its floor."""
+        """Stop tracking the values that a change replaces or deletes.
+
+        Args:
+            space: the saved name of the collection.
+            change: the change to its rows.
+            dropped: the list positions that the change deletes by raising the floor.
+        """
         _forget(self.values, space, change, dropped)
 
 
 class Kept:
-    """The values that somebody may still use after their turn."""
+    """The row values that user code may still refer to after their turn. A change to such a value is an error."""
 
     __slots__ = ("_added", "_new", "_values", "_watched")
 
@@ -148,24 +161,25 @@ class Kept:
 
     @property
     def is_crowded(self) -> bool:
-        """Whether a task should not add more before a `sweep`."""
+        """Whether so many values were added that a task should `sweep` before it adds more."""
         return self._added > _WATCHED
 
     def add(self, values: Iterable[Tracked]) -> None:
-        """Keep values whose turn has ended."""
+        """Go on tracking values whose turn has ended."""
         for tracked in values:
             self._values.setdefault(row := (tracked.declared.space, tracked.key), []).append(tracked)
             self._new[row] = None
             self._added += 1
 
     def forget(self, space: str, change: SpaceChange, dropped: range) -> None:
-        """Stop tracking the values that a change replaces or deletes. dropped: the positions below its floor."""
+        """Stop tracking the values that a change replaces or deletes. The arguments are those of `Live.forget`."""
         _forget(self._values, space, change, dropped)
 
     def sweep(self, state: object, *, is_last: bool = False) -> list[Tracked]:
-        """Return the values that have changed, and drop those that are unused or part of the state.
+        """Return the values that have changed, and stop tracking the values that are unused or part of the state.
 
-        It looks at the new values and some others in turn, so that its cost follows what the last turns have touched.
+        It compares the new values and a rotating share of the others, so that its cost follows what the last turns have
+        touched. With `is_last`, it compares all values.
         """
         if not self._values and not self._new:
             return []
@@ -196,7 +210,7 @@ class Kept:
         return changed
 
     def changed(self) -> list[Tracked]:
-        """Return the values that have changed since the last `sweep`, of those that it saw and the newer ones."""
+        """Return the values that have changed since the last `sweep`, among those it compared and those added since."""
         rows = [*self._watched, *self._new]
         return [tracked for row in rows for tracked in self._values.get(row, ()) if tracked.take_change()]
 
@@ -226,7 +240,7 @@ def _is_immutable(value: Any) -> bool:
 
 @cache
 def _nature(cls: Any) -> tuple[bool, list[str] | None]:
-    """Return whether values of a class can change, and the fields of a frozen dataclass."""
+    """Return whether instances of a class are mutable, and its field names if it is a frozen dataclass, else None."""
     if cls is StateType:  # all codecs of a collection share it
         return False, None
     if getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):
@@ -235,7 +249,11 @@ def _nature(cls: Any) -> tuple[bool, list[str] | None]:
 
 
 def _parts(*roots: object) -> tuple[dict[int, object], dict[int, int]]:
-    """Return by id the objects through which these can be changed, and how often each occurs in the others or here."""
+    """Find the mutable objects that are reachable from the roots.
+
+    Returns:
+        Two dicts by `id`: the objects, and how often each occurs among the roots and inside the other objects.
+    """
     parts: dict[int, object] = {}
     counts: dict[int, int] = {}
     waiting = list(roots)
@@ -249,7 +267,10 @@ def _parts(*roots: object) -> tuple[dict[int, object], dict[int, int]]:
 
 
 def _outside_references(found: tuple[dict[int, object], dict[int, int]]) -> dict[int, int]:
-    """Return for each of the `_parts` how many other references it has, with those that the counting itself takes."""
+    """Return, for each object that `_parts` found, the number of references from outside those objects.
+
+    The numbers include the references that the counting itself takes.
+    """
     parts, counts = found
     return {part: count - counts[part] for part, count in zip(parts, map(sys.getrefcount, parts.values()), strict=True)}
 
@@ -260,7 +281,10 @@ class _Probe:
 
 
 def _own_references() -> int | None:
-    """Return what `_outside_references` says of a part that nobody uses; None if it would miss one that is used."""
+    """Return the count that `_outside_references` gives for an object that no other code refers to.
+
+    Return None if this interpreter's reference counts cannot tell such an object from an object in use.
+    """
     if not IS_KNOWN_PYTHON or not hasattr(sys, "getrefcount"):
         return None
     used: list[int] = []

@@ -46,13 +46,13 @@ _NO_VALUE = object()
 
 
 class DurableTurn:
-    """The durable side of one activation. Creating it gives the instance its state, or raises OrbitError.
+    """Runs the methods and hooks of one activation as turns, and commits their changes and answers.
 
     Args:
         state: the instance's state, as the claim has found it.
-        methods: those of the actor's type.
-        records: take the commits.
-        guards: see `Guards`.
+        methods: the methods of the actor's type, by name.
+        records: the store that takes the commits.
+        guards: the checks by which higher layers forbid some uses of the state.
     """
 
     __slots__ = ("_activation", "_methods", "_repeats", "_state", "turns")
@@ -65,9 +65,9 @@ class DurableTurn:
         self.turns = state.host.instance.context.recorder = Turns(state, records, guards)
 
     def save_defaults(self, *, has_record: bool) -> None:
-        """Commit a state whose defaults the next activation would not repeat. Raises OrbitError."""
+        """Commit the initial state, whose default values would differ in the next activation. Raises OrbitError."""
         self._activation.keep(self._state.written())
-        if self._activation.keys is not None and has_record:  # as in a fill, it takes no value
+        if self._activation.keys is not None and has_record:  # as when an index is filled, it takes no value
             self._activation.keys.accept(self._activation.state)
         self.turns.commits.add(self._activation.change())
 
@@ -76,7 +76,11 @@ class DurableTurn:
     def perform(self, call: ActorCall, method: Method, begin: Callable[[], Any], *, is_locked: bool) -> Any:
         """Return the coroutine or async generator that runs a method as a turn.
 
-        begin: returns the method's own. is_locked: the call's transaction has called the actor before.
+        Args:
+            call: the call to serve.
+            method: the method that it names.
+            begin: calls the user's method, and returns its coroutine or async generator.
+            is_locked: the call's transaction has called the actor before, and still has its lock.
         """
         self.turns.commits.check_alive()
         if not is_locked:
@@ -90,12 +94,15 @@ class DurableTurn:
         return self.run(call, method, begin())
 
     def _is_new(self, call: ActorCall, method: Method) -> bool:
-        """Return whether a call with an id may run without a look at the kept answers."""
+        """Return whether a call with an id may run without first looking for a saved answer."""
         is_first = not call.attempt and call.id not in self._activation.repeated
         return is_first and (method.is_read_only or self._repeats.is_new(call.id))
 
     async def run(self, call: ActorCall, method: Method | None, work: Awaitable[object]) -> object:
-        """Run a method, or else a hook, and commit the state that it leaves. If it raises, the state is as before."""
+        """Await a method or hook as a turn, and commit the state that it leaves. If it raises, restore the state.
+
+        For a hook, `method` is None.
+        """
         turns = self.turns
         turn = Turn(turns, call, method)
         token = current_turn.set(turn)
@@ -132,7 +139,7 @@ class DurableTurn:
     async def _perform_once(
         self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object], *, is_inner: bool = False
     ) -> object:
-        """Like `run`, but if an earlier attempt has taken effect, return its answer instead."""
+        """Return or raise the saved answer if an earlier attempt of the call has taken effect, or else run the call."""
         with closing(work):
             answer, method_note = await self._recall(call, method)
             if answer is None:
@@ -153,7 +160,14 @@ class DurableTurn:
         raise error
 
     async def _recall(self, call: ActorCall, method: Method) -> tuple[str | None, str | None]:
-        """Return the answer of an attempt that took effect, if any, and its mark. Raises IdempotencyKeyReused."""
+        """Look up the saved answer of an earlier attempt of the call.
+
+        Returns:
+            The answer, and the note saved with it that names its method. Each is None if it is not saved.
+
+        Raises:
+            IdempotencyKeyReused: the call's key or id was used for another method or other arguments.
+        """
         key = reservation_id(call.id)
         if key is not None and call.is_reading:
             return None, None
@@ -242,7 +256,11 @@ class DurableTurn:
             raise
 
     def _fail(self, turn: Turn, error: BaseException) -> BaseException:
-        """End a turn and undo it. Return the error for the caller: a TaskGroup's is unwrapped if it only yielded."""
+        """End a failed turn and undo its changes. Return the error for the caller.
+
+        An exception group, as from a TaskGroup, is unwrapped if it holds only the aborts of transactions that had to
+        yield to other transactions.
+        """
         if turn.aborted and turn.method is not None:
             leaves = _leaves(error)
             if all(any(leaf is aborted for aborted in turn.aborted) for leaf in leaves):
@@ -254,13 +272,16 @@ class DurableTurn:
         return error
 
     def save_leftovers(self) -> bool:
-        """Commit what tasks have left. Return whether `deactivate` would have nothing else to do, or to wait for."""
+        """Commit the unsaved changes of background tasks.
+
+        Return True if the actor has a saved record and no commit is in flight, so that only a hook needs `deactivate`.
+        """
         self._state.codec.drop_snapshot()
         self.turns.background.save()
         return self.turns.commits.last is None and self._activation.version > 0
 
     async def deactivate(self, call: ActorCall, *, has_hook: bool) -> None:
-        """Commit what tasks have left, run the actor's last hook if it has one, and wait until all is durable."""
+        """Commit the changes of background tasks, run `on_deactivate` if it exists, and wait until all is durable."""
         turns = self.turns
         activation = self._activation
         try:
@@ -277,9 +298,11 @@ class DurableTurn:
     # ------------------------------------------------------------ transactions
 
     def tentative(self, *, has_returned: bool) -> Change:
-        """Return what the transaction that has locked the actor has done to it. Raises CommitRefused.
+        """Return the uncommitted change of the transaction that has locked the actor. Raises CommitRefused.
 
-        has_returned: else its call has failed or still runs, and the change only says which version it has read.
+        Args:
+            has_returned: the transaction's call has returned. If it has failed or still runs, the change only says
+                which version the call has read.
         """
         self.turns.commits.check_alive()
         activation = self._activation
@@ -288,7 +311,10 @@ class DurableTurn:
         return Change(activation.actor, activation.epoch, activation.version, activation.version)
 
     def propose(self, turn: Turn, *, is_commit: bool) -> Change:
-        """Return what the turn has done to the actor up to now, for its own transaction; see `OwnActor.written`."""
+        """Return the turn's changes to the actor so far, for the commit of a transaction that the turn has begun.
+
+        See `OwnActor.written`.
+        """
         call = turn.call
         state = self._checked(turn)
         if turn.prepares and (state != self._activation.state or self._activation.has_written()):
@@ -307,7 +333,7 @@ class DurableTurn:
     # ------------------------------------------------------------ state
 
     def _checked(self, turn: Turn) -> bytes | None:
-        """Return the state that a turn has left so far. Raises OrbitError if the turn must not save it."""
+        """Return the encoded state that a turn has left so far. Raises OrbitError if the turn must not save it."""
         turns = self.turns
         activation = self._activation
         turns.commits.check_alive()
@@ -337,10 +363,15 @@ class DurableTurn:
         return state
 
     def _keep(self, turn: Turn, call: ActorCall | None, result: object) -> None:
-        """Commit the state if it has changed. call: the one whose result is committed with it.
+        """Commit a turn's changes, if it has made any. In a transaction's call, leave the commit to the transaction.
 
         A repeated call always stores its result, so that a delayed earlier attempt cannot run. So does a call that has
         taken effect through a committed transaction.
+
+        Args:
+            turn: the turn that has returned or yielded.
+            call: the call whose answer is committed with the changes; None for a stream.
+            result: the value that the method has returned or yielded.
         """
         if turn.call.jobs:
             raise InvocationFailed.because(
@@ -369,7 +400,11 @@ class DurableTurn:
             self.turns.commit_turn(self._change(call, answer))
 
     def _prepared(self, turn: Turn, change: Change) -> Change:
-        """Return the change that prepares what the turn has done. Raises InvocationFailed, and drops that."""
+        """Return the change that saves a turn's changes as prepared, for a two-phase commit.
+
+        Raises:
+            InvocationFailed: the changes cannot be prepared. They are rolled back.
+        """
         activation = self._activation
         before = self._activation.saved or b""
         keys = activation.keys
@@ -383,7 +418,7 @@ class DurableTurn:
             raise
 
     def _change(self, call: ActorCall | None, answer: str) -> Change:
-        """Return what the actor's calls did since the last change, with the answer of this one."""
+        """Return the change to commit for the actor's calls since the last change, with this call's answer in it."""
         if call is None or not call.id:
             return self._activation.change()
         return self._activation.change(*self._repeats.to_save(call, answer, self._methods))
@@ -395,7 +430,7 @@ def _is_always_kept(call: ActorCall) -> bool:
 
 
 def _answer(turn: Turn, result: object) -> str:
-    """Return the text of a result. Raises InvocationFailed."""
+    """Return a turn's result as JSON text, or "" for a hook or a stream's end. Raises InvocationFailed."""
     if result is _NO_VALUE or turn.method is None:
         return ""
     try:
@@ -406,7 +441,7 @@ def _answer(turn: Turn, result: object) -> str:
 
 
 def _leaves(error: BaseException) -> list[BaseException]:
-    """Return the errors in a group at any depth, or else the error itself."""
+    """Return the errors in an exception group at any depth. For any other error, return a list of that error."""
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [leaf for inner in error.exceptions for leaf in _leaves(inner)]

@@ -1,4 +1,4 @@
-"""How one turn uses its collections, as far as that shows a habit from `dict` and `list` that would go wrong."""
+"""Detects habits from `dict` and `list` that go wrong with durable collections, such as a read without `await`."""
 
 from __future__ import annotations
 
@@ -21,9 +21,13 @@ _log = logging.getLogger("orbit_lite.actors")
 
 @dataclass(slots=True)
 class Writes:
-    """One link in the chain of a task's writes to a dict. Only the loops that have not passed it keep it alive.
+    """One link in the chain of a task's writes to a durable dict, which loops over that dict follow.
 
-    before: what the buffer said about each key before the write. The last link is still empty.
+    Only the loops that have not passed a link keep it in memory.
+
+    Attributes:
+        before: what the write buffer said about each key before the write. It is still empty in the last link.
+        next: the link of the following write.
     """
 
     before: dict[bytes, object]
@@ -31,7 +35,10 @@ class Writes:
 
 
 class Usage:
-    """The notes of one turn, or of an instance without a node. Collections go by their names."""
+    """Records how one turn has used the actor's collections, so that `check` can report mistakes.
+
+    An instance that no node hosts has one `Usage` for all its calls. Collections are identified by their names.
+    """
 
     __slots__ = ("assignments", "loops", "returned", "swapped", "unawaited")
 
@@ -46,9 +53,9 @@ class Usage:
         self.loops: dict[tuple[str, int], Writes] = {}
 
     def check(self, *, has_returned: bool) -> None:
-        """Raise Misuse if a read was dropped without `await`, or if someone still expects replaced items."""
+        """Raise Misuse if a read was dropped without `await`, or a variable still holds a replaced collection."""
         swapped = [(name, one) for name, one in self.swapped if has_returned or not getattr(one(), "_is_used", True)]
-        watched = [collection for _, collection in swapped]  # a cycle may hold one
+        watched = [collection for _, collection in swapped]  # a reference cycle may keep a collection in memory
         if not HAS_COUNTS:
             watched += [read for read, *_ in self.unawaited.values()]
         if any(each() is not None for each in watched):
@@ -64,9 +71,10 @@ class Usage:
 
 @lru_cache(256)
 def _is_forgotten(name: str, code: CodeType, line: int) -> bool:
-    """Return whether the source shows that the dropped read in a line is a mistake. Without the source, warn once.
+    """Return whether the source line of a read that was never awaited shows a forgotten `await`.
 
-    A read is no mistake if it goes to a local variable whose only use is `await`.
+    The read is no mistake if it goes to a local variable whose only use is `await`. If the source is not available,
+    warn once and return False.
     """
     try:
         lines, first = inspect.getsourcelines(code)
@@ -86,7 +94,7 @@ def _is_forgotten(name: str, code: CodeType, line: int) -> bool:
 
 
 def swap_problem(name: str) -> str:
-    """Return what to write instead of `batch, self.name = self.name, []`."""
+    """Return the error message that says what to write instead of `batch, self.name = self.name, []`."""
     return (
         f"assigning to `self.{name}` deletes its items, also for a variable that got `self.{name}` before. Read them "
         f"first: `batch = await self.{name}[:]` for a list, or `batch = dict(await self.{name}.items())` for a dict"

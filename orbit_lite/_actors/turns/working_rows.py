@@ -1,7 +1,7 @@
 """The rows of one activation as its methods see them: Python objects over the write buffer.
 
-All turns that may write share their live values, as they share the state. Each read-only turn has its own, and is named
-as the `reader`; None stands for the others.
+All turns that may write share their live values (see `tracking`), as they share the state. Each read-only turn has its
+own live values. The argument `reader` is that read-only turn, or None for the turns that may write.
 """
 
 from __future__ import annotations
@@ -28,9 +28,16 @@ _SWEEP_PAUSE = 0.05
 
 
 class WorkingRows:
-    """host: None for an instance that no node hosts, whose rows stay in the buffer. state: returns the actor's state.
+    """Tracks the Python values of an actor's rows, and writes their changes to the write buffer.
 
-    unawaited: the changes that wait for an `await`, as a program writes them. reads: counts those from the store.
+    Args:
+        buffer: the activation's write buffer.
+        host: None for an instance that no node hosts, whose rows stay in the buffer.
+        state: returns the actor's state.
+
+    Attributes:
+        unawaited: the changes that still need an `await`, each with its source text for the error message.
+        reads: the number of reads from the store.
     """
 
     __slots__ = ("_host", "_kept", "_live", "_state", "_timer", "buffer", "reads", "unawaited", "usage")
@@ -49,13 +56,13 @@ class WorkingRows:
     # ------------------------------------------------------------ values. The caller holds the buffer's lock.
 
     def live(self, reader: object) -> Live:
-        """Return the values that a turn uses."""
+        """Return the values tracked for a read-only turn, or for the turns that may write if `reader` is None."""
         if reader not in self._live:
             self._live[reader] = Live()
         return self._live[reader]
 
     def track(self, tracked: Tracked, reader: object) -> None:
-        """Track a value for a turn. Raises OrbitError if an earlier one was changed and cannot be saved."""
+        """Track a value for a turn. Raises OrbitError if a value tracked earlier was changed and cannot be saved."""
         live = self.live(reader)
         live.make_room(self._save if reader is None else _refuse_change, is_reading=reader is not None)
         live.add(tracked)
@@ -67,7 +74,7 @@ class WorkingRows:
         self._kept.add([tracked] if tracked.can_change else [])
 
     def encode(self, declared: Declared, key: bytes, value: Any) -> Tracked:
-        """Return a value to put in, with its bytes. Raises BadState."""
+        """Encode a value that is being put into a collection, and return it with its bytes. Raises BadState."""
         earlier = self.live(None).values.get((declared.space, key))
         inherits = earlier is not None and earlier.codec.has_unknown
         tracked = Tracked(declared, key, value, earlier.codec if earlier and inherits else StateCodec(declared.values))
@@ -75,7 +82,14 @@ class WorkingRows:
         return tracked
 
     def write(self, space: str, change: SpaceChange, values: Sequence[Tracked] = (), dropped: range = range(0)) -> None:
-        """Make a change. values: those that it puts in. dropped: the positions below its floor. Raises OrbitError."""
+        """Write a change to the buffer, and update the tracked values. Raises OrbitError.
+
+        Args:
+            space: the saved name of the collection.
+            change: the change to its rows.
+            values: the values that the change puts in.
+            dropped: the list positions that the change deletes by raising the floor.
+        """
         self.live(None).make_room(self._save)
         self._write(space, change)
         self._kept.forget(space, change, dropped)
@@ -90,7 +104,7 @@ class WorkingRows:
         self.buffer.write(space, change)
 
     def refuse(self, problem: str) -> None:
-        """Raise InvocationFailed for a limit that a change would pass, if any. Without a node there are no limits."""
+        """Raise InvocationFailed if `problem` names an exceeded limit. An instance without a node has no limits."""
         if problem and self._host is not None:
             raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
 
@@ -102,14 +116,14 @@ class WorkingRows:
     # ------------------------------------------------------------ turns
 
     def begin(self) -> None:
-        """Note that a turn begins. It is to blame for the changes to kept values from now on."""
+        """Note that a turn begins. From now on, a change to a value of an earlier turn is blamed on this turn."""
         with self.buffer.lock:
             self.unawaited.clear()
-            self._retire(None)  # those of tasks
+            self._retire(None)  # the values of background tasks
             self._sweep()
 
     def flush(self) -> None:
-        """Write the values that were changed in place. Raises OrbitError if one cannot be saved."""
+        """Write the values that were changed in place to the buffer. Raises OrbitError if a value cannot be saved."""
         if (live := self._live.get(None)) is not None:
             with self.buffer.lock:
                 live.flush(self._save)
@@ -147,14 +161,14 @@ class WorkingRows:
         self.look()
 
     def look(self) -> None:
-        """Log changes to kept values and drop the unused ones, unless a turn will."""
+        """If the actor is idle, log changes to the values of ended turns, and stop tracking the unused values."""
         host = self._host
         if host is not None and host.instance is not None and host.mailbox.is_idle:  # the mailbox outlives the instance
             with self.buffer.lock:
                 self._sweep()
 
     def close(self) -> None:
-        """Look at all kept values, because the activation ends."""
+        """Compare all values of ended turns a last time and log their changes, because the activation ends."""
         with self.buffer.lock:
             self._sweep(is_last=True)
 

@@ -1,4 +1,4 @@
-"""The state of one activation as its methods see it: a Python object, which can be written, compared and put back."""
+"""The state of one activation as its methods see it: a Python object that can be encoded, compared and restored."""
 
 from __future__ import annotations
 
@@ -25,9 +25,12 @@ _log = logging.getLogger("orbit_lite.actors")
 
 
 class Savepoint(NamedTuple):
-    """What a running method has done so far: its state, how many calls it has scheduled, and its changes to rows.
+    """A snapshot of a running method's changes, to which the method can be rolled back.
 
-    rows: None for those of the calls that have succeeded.
+    Attributes:
+        state: the encoded state, or None if it is deleted.
+        recorded: how many calls were scheduled or cancelled.
+        rows: the pending changes to rows. None stands for the changes of the calls that have succeeded.
     """
 
     state: bytes | None
@@ -36,13 +39,13 @@ class Savepoint(NamedTuple):
 
 
 class WorkingState:
-    """The state of one instance. Creating it gives the instance the claimed state, or raises OrbitError.
+    """The `state` of one actor instance. The constructor sets it from the claimed record, or raises OrbitError.
 
     Attributes:
-        activation: what has been committed.
-        must_save: the next activation would begin with other defaults.
-        rows: None until a collection is used.
-        deleted_rows: the changes that were not yet committed when the state was last deleted.
+        activation: the saved state, and the changes that still need a commit.
+        must_save: the state has default values that would differ in the next activation, so it needs a commit.
+        rows: the values of the actor's collections; None until a collection is used.
+        deleted_rows: the changes to rows that were not yet committed when the state was last deleted.
     """
 
     __slots__ = ("_attribute", "_blank", "_type", "activation", "codec", "deleted_rows", "host", "must_save", "rows")
@@ -66,7 +69,11 @@ class WorkingState:
         return self._attribute.get(self.host.instance, None)
 
     def open_rows(self, declared: Sequence[str]) -> WorkingRows:
-        """Return `rows`. declared: the spaces of the class's collections."""
+        """Return `rows`, which is created on first use. Warn if a saved collection seems to have been renamed.
+
+        Args:
+            declared: the saved names of the collections that the class declares.
+        """
         buffer = self.activation.buffer
         with buffer.lock:
             saved = [name for name in buffer.names() if name.isidentifier()]  # the others are no collections
@@ -87,9 +94,9 @@ class WorkingState:
                 (self.rows or buffer).write(space, SpaceChange(is_cleared=True))
 
     def written(self) -> bytes | None:
-        """Return the state in the form in which it is saved; None: the actor has deleted it. Raises OrbitError.
+        """Return the encoded state, or None if the actor has deleted it. Raises OrbitError if it cannot be saved.
 
-        Values of collections that were changed in place are written to the buffer.
+        As a side effect, values of collections that were changed in place are written to the buffer.
         """
         if self.rows is not None:
             self.rows.flush()
@@ -111,7 +118,7 @@ class WorkingState:
         return written
 
     def savepoint(self) -> Savepoint:
-        """Return what the running method has done so far. Raises OrbitError if that cannot be saved."""
+        """Return a snapshot of the running method's changes so far. Raises OrbitError if they cannot be saved."""
         return Savepoint(self.written(), self.activation.count_recorded(), self.activation.buffer.savepoint())
 
     def try_savepoint(self) -> Savepoint | None:
@@ -131,12 +138,12 @@ class WorkingState:
         self._attribute.set(self.host.instance, self.codec.read(savepoint.state))
 
     def is_changed(self) -> bool:
-        """Return whether anything was done since the last call that succeeded."""
+        """Return whether the state, a row or a scheduled call has changed since the last successful call."""
         now = self.try_savepoint()
         return now is None or now.state != self.activation.state or self.activation.has_written()
 
     def clear(self) -> None:
-        """Give the instance a new state, for `on_deactivate` or the next call of the transaction that deletes it."""
+        """Give the instance a default state after a deletion, for `on_deactivate` or the transaction's next call."""
         blank = self._type.new()
         self._attribute.set(self.host.instance, blank)
         self._blank = self.bytes_of(blank)
@@ -146,14 +153,14 @@ class WorkingState:
         return self.activation.saved is None and self.written() in (None, self._blank)
 
     def bytes_of(self, state: object) -> bytes | None:
-        """Return the bytes of any state of the actor's class; None if it has none."""
+        """Encode any state object of the actor's class. Return None if it cannot be encoded."""
         try:
             return self._type.dump(state)
         except OrbitError:
             return None
 
     def thaw(self) -> None:
-        """Replace the parts of frozen copies that a task has put into the state."""
+        """Make the parts of the state mutable that a task has taken from a frozen copy."""
         with suppress(RecursionError):  # `written` refuses a state that contains itself
             state = self.value
             thawed = thaw(state)
@@ -161,7 +168,7 @@ class WorkingState:
                 self._attribute.set(self.host.instance, thawed)
 
     def saved_copy(self) -> Any:
-        """Return the last committed state as an object that belongs to nobody."""
+        """Return a new copy of the last committed state."""
         saved = self.activation.saved
         return self._type.new() if saved is None or prepared_state(saved) else self._type.load(saved)
 

@@ -1,7 +1,7 @@
-"""Who may change a durable actor.
+"""Decides which code may change a durable actor at each moment, so that each change is saved or rolled back.
 
 State changes in a turn (`phases`), which commits as a whole or leaves nothing (`commits`). A task that outlives its
-turn may change it between other turns (`background`).
+turn may change the state between other turns (`background`).
 """
 
 from __future__ import annotations
@@ -34,16 +34,16 @@ _Answer = TypeVar("_Answer")
 
 
 class Turn:
-    """One run of a method or hook. It begins at once; `Turns.end` must follow.
+    """One run of an actor's method or hook. Creating it begins the turn, and `Turns.end` must follow.
 
     Attributes:
-        method: None for a hook.
-        instance: the actor; None once the turn has ended.
-        scope: the transaction in which the method was called.
-        failure: why the turn must fail although its method returns; empty: it need not.
-        aborted: the errors of its transactions that had to yield.
-        is_pure: it cannot have changed the state or started a task.
-        prepares: the two-phase commit that it is for, if any.
+        method: the method that runs, or None for a hook.
+        instance: the actor instance; None once the turn has ended.
+        scope: the transaction in which the method was called, if any.
+        failure: why the turn must fail even if its method returns; empty if there is no such reason.
+        aborted: the errors of the turn's own transactions that had to yield to other transactions.
+        is_pure: the turn cannot have changed the state or started a task.
+        prepares: the two-phase commit for which the turn prepares its changes, if any.
     """
 
     __slots__ = (
@@ -79,17 +79,17 @@ class Turn:
             turns.state.rows.begin()
 
     def advance(self, event: Event) -> None:
-        """Go to the next phase. Raises KeyError if the event cannot happen in this one."""
+        """Move the turn to its next phase. Raises KeyError if the event cannot happen in the current phase."""
         self.phase = TRANSITIONS[self.phase][event]
 
     @property
     def has_returned(self) -> bool:
-        """Whether its method has returned, whatever came of it."""
+        """Whether the turn's method has returned, even if its changes were then rejected."""
         return self.phase not in (RUNNING, RAISED)
 
     @property
     def has_failed(self) -> bool:
-        """Whether it was undone."""
+        """Whether the turn has failed, so that its changes are undone."""
         return self.phase in (RAISED, REJECTED)
 
 
@@ -98,7 +98,7 @@ current_turn: ContextVar[Turn | None] = ContextVar("orbit_lite.turn", default=No
 
 
 class Guards(NamedTuple):
-    """The checks by which a feature forbids a use of the state. Each raises to refuse it."""
+    """The checks by which a higher layer, such as workflows, forbids a use of the state. Each raises to refuse it."""
 
     #: Is called when code that belongs to none of the actor's turns uses the actor.
     outside_turn: Callable[[Turns], None]
@@ -107,14 +107,14 @@ class Guards(NamedTuple):
 
 
 class Turns:
-    """The turns of one activation.
+    """Coordinates the turns, background tasks and commits of one activation, and decides who may change the actor.
 
     Attributes:
-        running: those in progress; several only if they read.
-        enlistment: the transaction that one of them runs.
-        background: the tasks and threads that have outlived theirs.
-        thread: that of the event loop.
-        attachment: what a feature keeps for the activation, once it is used.
+        running: the turns in progress. There are several only if all are read-only.
+        enlistment: the transaction that a running turn has begun, if any.
+        background: the tasks and threads that have outlived their turns.
+        thread: the id of the event loop's thread.
+        attachment: the object that a higher layer keeps for the activation, once that layer is used.
     """
 
     def __init__(self, state: WorkingState, records: Records, guards: Guards) -> None:
@@ -132,7 +132,7 @@ class Turns:
         self._waiting: list[asyncio.Future[None]] = []
 
     def end(self, turn: Turn, event: Event) -> None:
-        """End a turn. If it has failed, so has the transaction that a task of it still runs."""
+        """End a turn, and abort the transaction that a task of the turn still runs, if any."""
         turn.advance(event)
         self.running.remove(turn)
         if self.state.rows is not None:
@@ -149,23 +149,23 @@ class Turns:
             self.background.ended.add(ref(turn, self.background.ended.discard))
 
     async def finish_transactions(self, turn: Turn) -> None:
-        """Wait until no transaction of the turn has the actor's state."""
+        """Wait until no transaction that the turn has begun still uses the actor's state."""
         while self.enlistment is not None and self.enlistment.turn is turn:
             await self.change()
 
     async def change(self) -> None:
-        """Wait until a turn or the enlistment ends."""
+        """Wait until a turn ends, or until a transaction that a turn has begun starts or stops using the actor."""
         waiting = self.host.loop.create_future()
         self._waiting.append(waiting)
         await waiting
 
     def wake(self) -> None:
-        """Note that a turn or the enlistment has ended or begun."""
+        """Wake the tasks that wait in `change`."""
         settle(self._waiting, None)
         self._waiting.clear()
 
     def close(self) -> None:
-        """Stop all that works in the background, because the activation ends."""
+        """Stop all background work of the activation, because it ends."""
         self.background.close()
         if self.attachment is not None:
             self.attachment.close()
@@ -175,14 +175,14 @@ class Turns:
     # ------------------------------------------------------------ commits
 
     def commit_turn(self, change: Change) -> None:
-        """Commit what a turn has done. If that takes a unique key, the turn must last while it is undecided."""
+        """Commit a turn's change. If it takes a unique key, the turn must not end before the store has decided."""
         if change.index_keys and any(key.is_unique or key.is_reserved for key in change.index_keys):
             self.commits.try_out(change, self.running, self.decide)
         else:
             self.commits.add(change)
 
     async def hold(self, call: ActorCall) -> None:
-        """Hold back a call that the actor makes until the state that it may tell of is durable."""
+        """Delay an outgoing call of the actor until the actor's commits are durable, since the call may reveal them."""
         self.background.catch_up()
         undecided = self.commits.undecided if current_turn.get() in self.running else None
         commit = undecided or self.commits.last
@@ -190,7 +190,14 @@ class Turns:
             await call.wait_for(commit, Stage.HELD)
 
     def decide(self, change: Change | None) -> bool:
-        """Build on what a transaction or an undecided commit has saved; None: roll it back. Return `is_alive`."""
+        """Apply the outcome of a transaction, or of a commit that the store could refuse.
+
+        Args:
+            change: the committed change, which later calls build on; None to roll the actor back.
+
+        Returns:
+            Whether the activation goes on.
+        """
         activation = self.activation
         enlistment = self.enlistment
         if change is None and activation.keys is not None:
@@ -212,7 +219,7 @@ class Turns:
         return self.commits.is_alive
 
     def may_commit_alone(self) -> bool:
-        """Return whether a read-only turn may commit now, and nothing would be committed with its change."""
+        """Return whether a read-only turn may commit now, without committing another turn's changes with its own."""
         if self.enlistment is not None or self.commits.undecided is not None or self.host.mailbox.holder is not None:
             return False
         return self.host.is_exclusive() and get_ident() == self.thread and not self.activation.has_changed
@@ -252,13 +259,13 @@ class Turns:
         self.activation.record(call)
 
     async def scheduled(self) -> Sequence[RecordedCall]:
-        """Return the actor's scheduled calls, to any thread."""
+        """Return the actor's scheduled calls. The event loop of any thread may await this."""
         if get_ident() == self.thread:
             return await self.noting(self.records.recorded(self.host.reference))
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
 
     async def noting(self, read: Awaitable[_Answer]) -> _Answer:
-        """Await a read from the store, and tell the host if it fails or is cancelled."""
+        """Await a read from the store, and report it to `Host.on_failed_read` if it fails or is cancelled."""
         began = monotonic()
         try:
             return await read
