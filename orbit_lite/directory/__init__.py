@@ -1,15 +1,17 @@
-"""The directories of a cluster, which know its members and where actors live: one for each way to find that out.
+"""A directory tells a node who the cluster's members are, and on which node each actor runs (its *home*).
+
+There is one directory for each way to find that out:
 
     announced/    without consensus: nodes announce themselves, and each computes the same home for an actor
     replicated/   with consensus: the members agree on everything in the Raft log
     etcd/         the members and the owners of partitions are keys in etcd, and the owners keep the homes in memory
     _postgres/    the same keys in PostgreSQL
 
-Each also knows who hosts which types of actors. All but the first give an actor one home at a time. There, two nodes
-may disagree for a moment while a node joins or leaves.
+Each directory also knows which nodes host which types of actors. All but the announced directory give an actor one home
+at a time. In the announced directory, two nodes may disagree for a moment while a node joins or leaves.
 
-`Wiring` chooses one when the node is created. Calls, actors and transactions see only the port `Directory`, and never
-ask which kind it is.
+`Wiring` chooses the directory when the node is created. Calls, actors and transactions see only the protocol
+`Directory`, and never ask which kind it is.
 """
 
 from typing import TYPE_CHECKING

@@ -7,5 +7,8 @@ CLOCK_DRIFT = 0.1
 
 
 def usable(duration: float, grace: float) -> float:
-    """Return the seconds of a lease in which the node may run calls; see `LocalLease`."""
+    """Return for how many seconds of a lease the node may run calls.
+
+    That is the lease's `duration`, less a margin for clock drift, less the `grace` seconds in which actors stop.
+    """
     return duration * (1 - CLOCK_DRIFT) - grace

@@ -23,7 +23,7 @@ class Hosts(Protocol):
 
 
 class Homes(Protocol):
-    """Knows where each actor lives, in a cluster that agrees on it. See `orbit_lite.model.Homes`."""
+    """The deprecated protocol for finding an actor's node in a cluster. `orbit_lite.model.Homes` is its successor."""
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId: ...
     async def refresh(self) -> None: ...
@@ -32,7 +32,10 @@ class Homes(Protocol):
 
 
 class _Directory:
-    """The homes that an old `Homes` gives, or else a placement among hosts."""
+    """Adapts the deprecated arguments of `ActorSystem` to a directory.
+
+    It asks `homes` for an actor's node. Without `homes`, it lets `placement` choose among the `hosts`.
+    """
 
     def __init__(self, system: ActorSystem, hosts: Hosts, placement: Placement, homes: Homes | None) -> None:
         self._system = system
@@ -73,7 +76,7 @@ class _Directory:
 
 
 class _Invoker:
-    """An old invoker: it returns values, and gets arguments in the form in which they travel."""
+    """Adapts an invoker of the deprecated form, which takes arguments in their wire form and returns Python values."""
 
     def __init__(self, system: ActorSystem, old: Any) -> None:
         self._system = system

@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.directory`."""
+"""The deprecated classes of `orbit_lite.directory`, which keep programs for earlier releases working."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ from orbit_lite.rpc import Endpoint
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """A member of the cluster; see `NodeView`. incarnation: 0 if it is not known."""
+    """A member of the cluster, in the deprecated form of `NodeView`.
+
+    Attributes:
+        incarnation: identifies one start of the member's process; 0 if it is not known.
+    """
 
     info: NodeInfo
     incarnation: int
@@ -80,10 +84,15 @@ class Membership(MemberTable):
 
 
 class StaticNodeResolver:
-    """A NodeResolver over a fixed list.
+    """A NodeResolver over a fixed list of nodes.
 
-    nodes: the endpoint of each. types: the nodes that host each actor type; None = all host all. Raises ParseError for
-    a malformed endpoint, and NodeNotFound for a host that is not among the nodes.
+    Args:
+        nodes: the endpoint of each node.
+        types: the nodes that host each actor type. With None, all nodes host all types.
+
+    Raises:
+        ParseError: an endpoint is malformed.
+        NodeNotFound: a host in `types` is not among the nodes.
     """
 
     @deprecated("write an orbit_lite.NodeResolver, or use AnnouncedDirectory with seeds")
@@ -120,10 +129,14 @@ class StaticNodeResolver:
 
 
 class CachingNodeResolver:
-    """A NodeResolver that remembers the answers of `inner`. Callers that ask at the same time share one look-up.
+    """A NodeResolver that caches the answers of `inner`. Callers that ask at the same time share one look-up.
 
-    ttl: seconds to keep an answer. negative_ttl: the same for "not found". max_entries: answers about nodes, and as
-    many about actors. Call `close` at the end.
+    Call `close` at the end.
+
+    Args:
+        ttl: seconds to keep an answer.
+        negative_ttl: seconds to keep the answer "not found".
+        max_entries: the most answers about nodes to keep. As many answers about actors are kept.
     """
 
     @deprecated("keep answers in your own orbit_lite.NodeResolver")
@@ -151,7 +164,10 @@ class CachingNodeResolver:
         return await self._actors.get(addressable)  # type: ignore[no-any-return]
 
     def invalidate(self, name: NodeId | AddressableReference | None = None) -> None:
-        """Forget a node and its actors, or one actor, or everything. Running look-ups answer, but are not kept."""
+        """Drop the cached answers about a node and its actors, about one actor, or (with None) all answers.
+
+        Look-ups that are running still answer their callers, but their results are not cached.
+        """
         for cache in (self._nodes, self._actors):
             for key, (answer, _) in list(cache.answers.items()):
                 if name in (None, key, answer):
@@ -171,7 +187,14 @@ class CachingNodeResolver:
 
 @dataclass(eq=False, repr=False)
 class _Cache(Questions[Any, tuple[object, float]]):
-    """The answers for one kind of name, least recently used first. ttls: for an answer, and for the error `missing`."""
+    """An LRU cache of a resolver's answers, either about nodes or about actors.
+
+    Attributes:
+        look_up: asks the resolver.
+        missing: the error that means "not found". It is cached, too.
+        ttls: seconds to keep an answer, and seconds to keep a "not found".
+        size: the most answers to keep.
+    """
 
     look_up: Callable[[Any], Any]
     missing: type[ClusterError]

@@ -1,4 +1,7 @@
-"""Remembers the actors in whose methods other nodes are stuck. No I/O: times are seconds of the own monotonic clock."""
+"""Remembers which actors' methods block the event loops of other nodes, so that those actors do not start twice.
+
+There is no I/O here. Times are seconds of this node's monotonic clock.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ MOST_HELD: Final = 64
 
 
 class StuckReports:
-    """The latest report of each node."""
+    """Keeps each node's latest report of the actors whose methods block its event loop."""
 
     def __init__(self) -> None:
         self._reports: dict[NodeId, tuple[float, frozenset[AddressableReference]]] = {}
@@ -24,10 +27,10 @@ class StuckReports:
         self._reports[node_id] = now, frozenset(sorted(actors)[:MOST_HELD])
 
     def actors(self, node_id: NodeId, now: float) -> frozenset[AddressableReference]:
-        """Return the actors of the node's report, if it still counts."""
+        """Return the actors that the node has reported as stuck; none if its report is older than `HOLD` seconds."""
         report = self._reports.get(node_id)
         return report[1] if report is not None and now - report[0] < HOLD else frozenset()
 
     def nodes(self, actor: AddressableReference, now: float) -> list[NodeId]:
-        """Return the nodes that are stuck in the actor."""
+        """Return the nodes that have recently reported that a method of this actor blocks their event loop."""
         return [node_id for node_id in self._reports if actor in self.actors(node_id, now)]

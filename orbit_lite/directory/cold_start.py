@@ -1,7 +1,7 @@
-"""Hold back the first placements while a cluster starts.
+"""Delays the first placements of actors while a cluster starts, so that the actors spread over all nodes.
 
 Clients wait during a start, and call all their actors as soon as one node answers. Without a pause that node would get
-them all, and keep those that cannot move.
+all the actors, and keep the actors that cannot move.
 """
 
 from __future__ import annotations
@@ -20,7 +20,11 @@ KNOWN_PATIENCE, EXPECTED_PATIENCE = 2.0, 10.0
 
 
 class ColdStart:
-    """The pause of one node. expected_nodes: how many start together, even if the directory does not know them yet."""
+    """Lets a node that has just joined wait for the other nodes before it places actors.
+
+    Args:
+        expected_nodes: how many nodes start together, even if the directory does not know them yet.
+    """
 
     def __init__(self, directory: Directory, expected_nodes: int) -> None:
         self._directory = directory
@@ -28,12 +32,12 @@ class ColdStart:
         self._began = -inf
 
     async def begin_at(self, has_joined: asyncio.Event) -> None:
-        """Start the clock when this node has joined."""
+        """Wait until this node has joined the cluster, and count the time limit of `wait` from that moment."""
         await has_joined.wait()
         self._began = asyncio.get_running_loop().time()
 
     async def wait(self) -> None:
-        """Return once the other nodes are active, or have had their time."""
+        """Wait until the other nodes are active, or until the time limit for them has passed."""
         loop = asyncio.get_running_loop()
         with contextlib.suppress(TimeoutError):
             while loop.time() < self._began + EXPECTED_PATIENCE and (patience := self._patience()):

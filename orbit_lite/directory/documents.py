@@ -28,7 +28,7 @@ _canonical = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), sort_ke
 
 
 def check_lease(lease_duration: float) -> None:
-    """Raise ConfigurationError for a lease that other nodes would refuse."""
+    """Raise ConfigurationError if the lease's duration is outside the range that other nodes accept."""
     least, most = SHORTEST_LEASE_MS / 1000, LONGEST_LEASE_MS / 1000
     if not least <= lease_duration <= most:
         raise ConfigurationError(f"lease_duration={lease_duration}: must be from {least:g} to {most:g} seconds")
@@ -60,7 +60,7 @@ def _all_texts(values: Any) -> bool:
 
 
 def info_to_json(info: NodeInfo) -> dict[str, Any]:
-    """Return the fields that describe a node."""
+    """Return a node's description as a dict for JSON."""
     capabilities = info.capabilities
     return {
         "node": str(info.id),
@@ -74,7 +74,10 @@ def info_to_json(info: NodeInfo) -> dict[str, Any]:
 
 
 def info_from_json(document: Mapping[str, Any]) -> NodeInfo:
-    """Parse the description of a node. Raises ParseError, or another error for a document of another shape."""
+    """Parse the dict that `info_to_json` returns.
+
+    Raises ParseError for an invalid value, and other errors, such as KeyError, for a document of another shape.
+    """
     types, tags = document["types"], document["tags"]
     if type(types) is not list or not _all_texts(types):
         raise ParseError("types: must be a list of texts")

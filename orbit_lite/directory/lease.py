@@ -1,4 +1,7 @@
-"""A node's permission to run actors, measured with its own clock: a node that is cut off hears of no expiry."""
+"""A node's lease: its permission to run actors for a limited time.
+
+The node measures the lease with its own clock, because a node that is cut off never hears that its lease has expired.
+"""
 
 from __future__ import annotations
 
@@ -16,11 +19,11 @@ _CUT_GRACE = 0.1
 
 
 class LocalLease:
-    """The lease of one node.
+    """Tracks until when this node may run actors, and calls `lost` when that time runs out.
 
     Args:
         duration: seconds for which the cluster trusts the node after a renewal.
-        grace: the last seconds of it, in which the node ends its actors and runs no calls.
+        grace: the last seconds of `duration`, in which the node stops its actors and runs no calls.
         lost: called when the lease is lost, with the seconds that are left of `grace`.
     """
 
@@ -42,17 +45,20 @@ class LocalLease:
         self._timer: asyncio.TimerHandle | None = None
 
     def permit(self) -> int | None:
-        """See `Homes.permit`."""
+        """Return None without a valid lease.
+
+        Otherwise return a number that grows whenever an actor may have moved away.
+        """
         end = self._ends
         return self.number if end is not None and (self._now() < end or self.assured()) else None
 
     @property
     def ends(self) -> float:
-        """The loop time until which `permit` holds without a renewal; -inf without a lease."""
+        """The loop time at which the lease expires unless it is renewed; -inf without a lease."""
         return -math.inf if self._ends is None else self._ends
 
     def extend(self, asked: float) -> None:
-        """Start or extend the lease. asked: loop time when the node asked for the renewal."""
+        """Start or extend the lease, counting from `asked`: the loop time at which the node asked for the renewal."""
         self.end_at(asked + self._length)
 
     def end_at(self, end: float) -> None:
@@ -82,7 +88,7 @@ class LocalLease:
         self.is_lost = False
 
     def lose(self) -> None:
-        """End the lease while actors may still run, and report it. No effect without a lease."""
+        """End the lease while actors may still run, and call the `lost` callback. Do nothing without a lease."""
         if (end := self._ends) is None:
             return
         self.end()

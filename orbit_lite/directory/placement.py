@@ -27,9 +27,10 @@ _BUCKETS = 256
 class Placement:
     """Chooses a node for an actor.
 
-    explicit: text of a reference (`Type:key`) or of a type (`Type`: all its actors) → node. Such an actor lives only on
-    that node, even if the node does not announce the type. This makes the actors of nodes that announce nothing
-    reachable, such as those of Orbit-RS.
+    Args:
+        explicit: pins actors to nodes. A key is the text of a reference (`Type:key`), or a type (`Type`) for all its
+            actors. A pinned actor lives only on its node, even if the node does not announce the type. This makes
+            actors reachable on nodes that announce nothing, such as the nodes of Orbit-RS.
     """
 
     __slots__ = ("_buckets", "_explicit")

@@ -30,7 +30,10 @@ class Questions(Generic[_K, _V]):
         self._tasks: set[asyncio.Task[_V]] = set()
 
     async def ask(self, key: _K) -> _V:
-        """Return the answer. Raises what `find` raises, and DrainingError at `close`."""
+        """Return the result of `find(key)`, and join a call for this key if one is running.
+
+        Raises the error of `find`, or DrainingError if `close` is called meanwhile.
+        """
         question = self._open.get(key)
         if question is None:
             # It runs in an empty context, because it serves all callers and must not have the first one's deadline.
@@ -70,7 +73,7 @@ class Questions(Generic[_K, _V]):
 
 @dataclass(eq=False, slots=True)
 class _Question(Generic[_V]):
-    """A call of `find`, with the futures of its callers in their order."""
+    """One running call of `find`, and a future for each caller that waits for it, in the order of their arrival."""
 
     task: asyncio.Task[_V]
     askers: dict[asyncio.Future[_V], None]

@@ -1,4 +1,4 @@
-"""The members of a cluster as the target of a balanced channel."""
+"""Lets a `BalancedChannel` spread its calls over the current members of a cluster."""
 
 from __future__ import annotations
 

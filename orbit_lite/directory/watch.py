@@ -1,4 +1,4 @@
-"""Reports the changes of the replicated directory one by one, or that some were missed."""
+"""Lets a reader follow the changes of the replicated directory, and tells the reader when it has missed some."""
 
 from __future__ import annotations
 
@@ -14,11 +14,13 @@ __all__ = ["Watch"]
 
 
 class Watch:
-    """The changes in the order in which this node applies them: `async for change in watch`.
+    """Yields the directory's changes in the order in which this node applies them: `async for change in watch`.
 
-    The first item is a `Resync`. Another one replaces changes that did not fit: then read the whole directory, and
-    continue. max_waiting: most changes that wait for a slow reader. End the iteration with `close`, or use `async
-    with`.
+    The first item is a `Resync`. If the reader falls too far behind, another `Resync` replaces the buffered changes:
+    then read the whole directory, and continue. End the iteration with `close`, or use `async with`.
+
+    Args:
+        max_waiting: the most changes that are buffered for a slow reader.
     """
 
     def __init__(self, machine: DirectoryMachine, *, max_waiting: int = 1_024) -> None:
@@ -52,7 +54,7 @@ class Watch:
         return self._changes.popleft()
 
     def close(self) -> None:
-        """Stop following. Changes that wait can still be read. A second call has no effect."""
+        """Stop following the directory. Buffered changes can still be read. A second call has no effect."""
         if not self._is_closed:
             self._is_closed = True
             self._forget()

@@ -14,10 +14,13 @@ __all__ = ["Expiry"]
 
 
 class Expiry:
-    """What one node has seen of the leases. Times named `now` are seconds of the node's monotonic clock.
+    """Tracks which leases are overdue in the database, and when this node may delete each.
+
+    Times named `now` are seconds of the node's monotonic clock.
 
     Args:
-        max_gap: seconds of the database's clock between two polls, beyond which it was interrupted or was set.
+        max_gap: if the database's clock advances by more seconds between two polls, the database was interrupted or its
+            clock was set.
         grace: seconds that the holders of leases get after an interruption.
     """
 
@@ -30,12 +33,12 @@ class Expiry:
         self._ends: dict[int, float] = {}
 
     def note(self, overdue: Iterable[int], clock: float, now: float) -> None:
-        """Take the result of a poll: the leases that have run out, and the database's clock in seconds."""
+        """Record the result of a poll: the ids of the leases that have run out, and the database's clock in seconds."""
         if not 0 <= clock - self._last_clock <= self._max_gap:
             self._grace_ends = now + self._grace
         self._last_clock = clock
         self._ends = {lease: self._ends.get(lease, self._grace_ends) for lease in overdue}
 
     def expired(self, now: float) -> list[int]:
-        """Return the leases to end."""
+        """Return the ids of the overdue leases whose grace period has ended, and which this node may delete now."""
         return [lease for lease, end in self._ends.items() if end <= now]

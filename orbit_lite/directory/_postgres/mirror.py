@@ -1,4 +1,4 @@
-"""One node's copy of the keys, built from the rows of the log. No I/O."""
+"""One node's in-memory copy of the directory's keys, built from the log of changes in PostgreSQL. No I/O."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _START = Position(0, 0)
 
 
 class Change(NamedTuple):
-    """A row of the log. The value of a deleted key is None."""
+    """A row of the log: one write to a key. The value is None if the key was deleted."""
 
     position: Position
     key: str
@@ -36,11 +36,11 @@ class Change(NamedTuple):
 
 
 class Mirror:
-    """The keys as they were at `position`.
+    """An in-memory copy of the directory's keys, as they were after the log's row `position`.
 
     Args:
         listing: the last change of each key, in the order of the log.
-        server: identifies the server that gave the listing.
+        server: identifies the database server that returned the listing.
     """
 
     def __init__(self, listing: Iterable[Change], server: str) -> None:
@@ -51,7 +51,7 @@ class Mirror:
             self.apply(change)
 
     def apply(self, change: Change) -> Entry:
-        """Take the next change, and return it as the directory sees it."""
+        """Apply the log's next change to the copy, and return the change as an `Entry`."""
         self.position = change.position
         entry = Entry(change.key, change.value, change.position.revision, change.lease)
         if change.value is None:

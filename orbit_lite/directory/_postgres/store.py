@@ -1,4 +1,4 @@
-"""The `Store` on PostgreSQL."""
+"""Keeps the directory's keys in PostgreSQL, behind the same `Store` protocol that etcd has."""
 
 from __future__ import annotations
 
@@ -32,13 +32,15 @@ _COMPACT_EVERY = 100
 
 
 class PostgresKeys:
-    """See `Store`. One `follow` may run at a time. Call `close` at the end.
+    """A `Store` that keeps the directory's keys and leases in PostgreSQL.
+
+    Only one `follow` may run at a time. Call `close` at the end.
 
     Args:
         address: the database.
         cluster_id: the cluster whose keys these are.
         lease_duration: the node's lease in seconds, from which all intervals and time limits follow.
-        sharing: keys in another thread, whose connection these use. Only those need `close`.
+        sharing: an instance in another thread whose connection this instance uses. Only that instance needs `close`.
     """
 
     def __init__(
@@ -65,7 +67,10 @@ class PostgresKeys:
     # ------------------------------------------------------------ Store
 
     async def follow(self) -> AsyncGenerator[tuple[Sequence[Entry], int], None]:
-        """See `Store`. Between its polls it ends the leases that have run out."""
+        """Yield all keys, then each batch of changes, each time with the revision that results.
+
+        Between its polls, this also deletes the leases that have run out.
+        """
         async with self._call():
             mirror = await self._list()
             unread = self._unread = []
@@ -83,19 +88,19 @@ class PostgresKeys:
             self._unread = None
 
     async def read(self, key: str) -> tuple[Entry | None, int]:
-        """See `Store`."""
+        """Return a key's entry (None if the key is absent), and the store's current revision."""
         async with self._call():
             mirror = await self._poll()
             return mirror.entries.get(key), mirror.position.revision
 
     async def newest(self, known: int) -> int:
-        """See `Store`."""
+        """Return the highest revision of all keys, or `known` if none is higher."""
         async with self._call():
             mirror = await self._poll()
             return max([known, *(entry.revision for entry in mirror.entries.values())])
 
     async def swap(self, key: str, revision: int, value: bytes, lease: int = 0) -> int | None:
-        """See `Store`."""
+        """Write a key if it still has this revision (0 for an absent key). Return its new revision, or None if not."""
         async with self._call():
             while True:
                 mirror = await self._poll()
@@ -107,19 +112,19 @@ class PostgresKeys:
                     return mirror.position.revision
 
     async def grant(self, seconds: int) -> int:
-        """See `Store`. The id is random, since a failover may set a counter back."""
+        """Create a lease, and return its id. The id is random, since a failover may set a counter back."""
         lease = _random_id()
         async with self._call():
             await self._tables.grant(lease, seconds)
         return lease
 
     async def renew(self, lease: int) -> bool:
-        """See `Store`."""
+        """Renew a lease. Return False if the database no longer has it."""
         async with self._call():
             return await self._tables.renew(lease)
 
     async def delete(self, key: str, lease: int) -> None:
-        """See `Store`."""
+        """Delete a key if it is still attached to this lease."""
         async with self._call():
             while True:
                 mirror = await self._poll()
@@ -147,7 +152,7 @@ class PostgresKeys:
         return self._mirror
 
     async def _poll(self) -> Mirror:
-        """Bring the mirror up to date, and return it."""
+        """Read the log's new rows into the in-memory copy of the keys, and return that copy."""
         mirror = self._mirror
         if mirror is not None:
             poll = await self._tables.poll(mirror.position.revision)
@@ -192,7 +197,7 @@ class PostgresKeys:
     # ------------------------------------------------------------ the work of `follow`
 
     async def _wait_for_news(self) -> None:
-        """Wait until another call has found something, or poll when it is time."""
+        """Wait until another call has found changes or the next poll is due. If a poll is due, make it."""
         with suppress(builtins.TimeoutError):
             async with asyncio.timeout_at(self._next_poll):
                 await self._has_news.wait()

@@ -94,9 +94,9 @@ class Poll(NamedTuple):
 
 
 class Tables:
-    """One cluster's rows, through a connection of their own. It creates the tables if they are missing.
+    """Runs the SQL statements on one cluster's log of keys and its leases, on a dedicated connection.
 
-    The methods raise OrbitError. Call `close` at the end.
+    It creates the tables if they are missing. The methods raise OrbitError. Call `close` at the end.
 
     Args:
         timeout: seconds of silence after which the connection counts as broken.
@@ -157,7 +157,7 @@ class Tables:
         return bool(is_appended)
 
     async def compact(self) -> None:
-        """Delete the old rows that no present key needs."""
+        """Delete the log's old rows, except for the last change of each key that still exists."""
         await self._run(_COMPACT, kept=KEPT_CHANGES)
 
     async def grant(self, lease: int, seconds: int) -> None:

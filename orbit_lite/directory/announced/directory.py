@@ -27,13 +27,17 @@ _HOMES = 10_000
 
 
 class AnnouncedDirectory:
-    """Directory over a table of members, which the code that talks to other nodes keeps up to date.
+    """A directory without consensus, which computes each actor's home from a table of the known members.
 
-    lease_duration: seconds for which a node's answer is trusted. placement: chooses the host of an actor. seeds:
-    addresses of nodes that have not answered yet, or never will, such as those of Orbit-RS.
+    The code that talks to other nodes keeps `table` up to date.
+
+    Args:
+        lease_duration: seconds for which a node's answer is trusted.
+        placement: chooses the host of an actor.
+        seeds: addresses of nodes that have not answered yet, or never will, such as the nodes of Orbit-RS.
     """
 
-    #: See `Directory`.
+    #: This directory has no lease that could expire.
     lease_ends = math.inf
 
     def __init__(
@@ -61,11 +65,11 @@ class AnnouncedDirectory:
         news.set()
 
     async def next_change(self) -> None:
-        """See `Directory`."""
+        """Wait until a member joins, leaves or changes."""
         await self._news.wait()
 
     def members(self) -> Sequence[NodeView]:
-        """See `Directory`. The list is reused for a second, unless something changes."""
+        """Return the known members, this node first. The list is cached for a second, unless something changes."""
         now = self._clock()
         if self._listed is None or now - self._listed[0] > LISTING:
             views = self.table.views(now)
@@ -73,7 +77,7 @@ class AnnouncedDirectory:
         return self._listed[1]
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the node's latest endpoint, else its seed's. Raises NodeNotFound."""
+        """Return the node's latest announced endpoint, or else its address among the seeds. Raises NodeNotFound."""
         address = self.table.address_of(node_id)
         if address is None:
             raise NodeNotFound(str(node_id))
@@ -87,7 +91,7 @@ class AnnouncedDirectory:
         return home
 
     def known_home(self, reference: AddressableReference) -> NodeId | None:
-        """See `Homes`. The latest answers are remembered until the next change."""
+        """Return the actor's node, or None if no node hosts its type. Results are cached until the members change."""
         if (home := self._homes.get(reference)) is not None:
             return home
         home = self._placement.place(reference, self.hosts_of(reference.addressable_type))
@@ -100,22 +104,22 @@ class AnnouncedDirectory:
         return home
 
     def permit(self) -> int:
-        """See `Directory`."""
+        """Return a number that grows whenever actors may have moved to other nodes."""
         return self.table.moves
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
-        """Return 0 for an actor that lives here, or None."""
+        """Return 0 if the actor lives on this node, and None otherwise. This directory does not count epochs."""
         return 0 if self.known_home(reference) == self._node_id else None
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """Do nothing: an actor's home follows from its name."""
+        """Do nothing: an actor's home is computed from its name, so there is no placement to release."""
 
     def awaited(self, addressable_type: str) -> str | None:
-        """Return None: this node never waits before it answers."""
+        """Return None, which means that this directory waits for nothing before it places actors."""
         return None
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
-        """Do nothing: nobody knows more than this node."""
+        """Do nothing: without consensus, there is no authority to ask for newer placements."""
 
     def __repr__(self) -> str:
         return f"<AnnouncedDirectory {self.table!r}>"

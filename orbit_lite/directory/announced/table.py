@@ -36,7 +36,7 @@ FORGOTTEN_AFTER = 20
 
 
 class Observation(enum.Enum):
-    """What an answer meant."""
+    """What `MemberTable.observe` has learned from a node's answer."""
 
     JOINED = "joined"
     """An unknown node, or a known one that has restarted."""
@@ -65,10 +65,12 @@ class _Member:
 
 
 class MemberTable:
-    """What this node knows about itself and all others.
+    """The members of a cluster as this node knows them: their addresses, actor types and leases.
 
-    lease_duration: seconds for which an answer is trusted. seeds: addresses of nodes that have announced nothing yet,
-    or never will, such as those of Orbit-RS. on_change: called when anything in `views` but the time changes.
+    Args:
+        lease_duration: seconds for which a node's answer is trusted.
+        seeds: addresses of nodes that have announced nothing yet, or never will, such as the nodes of Orbit-RS.
+        on_change: called when the result of `views` changes in anything but its times.
     """
 
     def __init__(
@@ -103,7 +105,7 @@ class MemberTable:
         self.version += 1
         self._on_change()
 
-    # ------------------------------------------------------------ what is told
+    # ------------------------------------------------------------ updates
 
     def set_self(self, info: NodeInfo, *, incarnation: int = 0) -> None:
         """Set our own node's description, which is always trusted."""
@@ -113,11 +115,14 @@ class MemberTable:
         self._host(info.id, _types_hosted(info))
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the seeds."""
+        """Replace the seeds: the configured addresses of nodes that have not announced themselves."""
         self._seeds = dict(seeds)
 
     def observe(self, info: NodeInfo, *, incarnation: int, now: float) -> Observation:
-        """Record the answer from a node's address. Raises OverloadedError when there is no room for it."""
+        """Record the description with which a node has answered at its address, and renew that node's lease.
+
+        Raises OverloadedError if the table is full.
+        """
         self.advance(now)
         if info.id == self.node_id:
             return Observation.SELF if self._self is None or self._self[1] == incarnation else Observation.TWIN
@@ -162,7 +167,7 @@ class MemberTable:
             self._changed()
 
     def advance(self, now: float) -> None:
-        """Set the time, which never goes back, and end expired leases."""
+        """Move the table's time forward to `now`, never back, and end the leases that have expired."""
         self._now = max(self._now, now)
         if self._now < self._next_look:
             return
@@ -211,7 +216,7 @@ class MemberTable:
         self.moves += 1
         self._changed()
 
-    # ------------------------------------------------------------ what is asked
+    # ------------------------------------------------------------ queries
 
     def hosts_of(self, addressable_type: str) -> tuple[NodeId, ...]:
         """Return the ACTIVE nodes with a valid lease that announce the type, sorted, ourselves included."""
@@ -224,7 +229,7 @@ class MemberTable:
         return hosts
 
     def is_current(self, info: NodeInfo, incarnation: int, *, now: float) -> bool:
-        """Return whether this is what the table knows about the node, and trusts now."""
+        """Return whether the table has exactly this description and incarnation of the node, with a valid lease."""
         self.advance(now)
         member = self._members.get(info.id)
         return (
@@ -235,9 +240,10 @@ class MemberTable:
         )
 
     def other_address(self, info: NodeInfo) -> str | None:
-        """Return another known address for the node's id. A node that answers there with this id has priority.
+        """Return the address under which the node's id is already known, if that differs from `info.url`.
 
-        Return None if there is no other address, or if the configuration names this one.
+        A node that answers at the returned address with this id has priority. Return None if no other address is known,
+        or if the configuration names `info.url`.
         """
         configured, member = self._seeds.get(info.id), self._members.get(info.id)
         address = configured if member is None else member.info.url
@@ -248,11 +254,11 @@ class MemberTable:
         return url in self._by_url
 
     def is_of_ours(self, addressable_type: str) -> bool:
-        """Return whether our own node has actors of the type, whatever its status."""
+        """Return whether this node announces the actor type, even if it is draining or stopped."""
         return self._self is not None and addressable_type in self._self[0].capabilities.addressable_types
 
     def address_of(self, node_id: NodeId) -> str | None:
-        """Return the node's latest endpoint, else its seed's, or None if neither is known."""
+        """Return the node's latest announced endpoint, or else its address among the seeds, or None."""
         if (member := self._members.get(node_id)) is not None:
             return member.info.url
         return self._self[0].url if self._self is not None and node_id == self.node_id else self._seeds.get(node_id)

@@ -18,15 +18,19 @@ from orbit_lite.directory.etcd.ports import Store
 from orbit_lite.directory.etcd.session import PATIENCE, Session
 from orbit_lite.errors import OrbitError
 
-#: Share of the lease between two looks.
+#: Share of the lease between two checks whether the event loop has missed its renewal.
 _LOOK = 1 / 12
 
 
 async def stand_by(session: Session, connect: Callable[[], AbstractAsyncContextManager[Store]]) -> None:
-    """Keep the thread until cancelled. connect: opens another connection to the store, in the thread's own loop."""
+    """Run a thread that renews the node's lease while the event loop is blocked, until this coroutine is cancelled.
+
+    Args:
+        connect: opens another connection to the store, in the thread's own event loop.
+    """
     lease, patience, stop = session.lease, session.lease_duration * PATIENCE, threading.Event()
     offset = asyncio.get_running_loop().time() - monotonic()
-    renewed = 0, -math.inf  # a life, and until when it may run actors
+    renewed = 0, -math.inf  # a registration's id, and until when it may run actors
 
     def now() -> float:
         return monotonic() + offset

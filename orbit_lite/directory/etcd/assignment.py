@@ -10,9 +10,12 @@ __all__ = ["assign"]
 
 
 def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
-    """Return the owners that the partitions should have. Shares differ by one at most, unless there are suspects.
+    """Return the owner that each partition should have.
 
-    unix_time: lets terms, and so epochs, grow even after etcd has lost them.
+    The members' numbers of partitions differ by one at most, unless a vanished node may still run actors.
+
+    Args:
+        unix_time: the lower bound for new terms. It lets terms, and so epochs, grow even after etcd has lost them.
     """
     shares: dict[int, list[int]] = {registration: [] for registration in _candidates(view)}
     if not shares:
@@ -37,9 +40,9 @@ def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
 
 
 def _candidates(view: View) -> list[int]:
-    """Return the members that may own partitions, each by its `life`.
+    """Return the registration ids of the members that may own partitions.
 
-    The youngest come first, because a rolling upgrade has restarted them already.
+    The youngest members come first, because a rolling upgrade has restarted them already.
     """
     members = sorted(view.live.values(), key=lambda member: member.seniority, reverse=True)
     active = [member for member in members if member.info.status is NodeStatus.ACTIVE]

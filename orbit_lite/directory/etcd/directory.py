@@ -36,19 +36,20 @@ _log = logging.getLogger("orbit_lite.directory")
 _CACHED = 100_000
 #: Leases that a call waits for a home. That outlasts the failure of a node.
 _LONGEST_WAIT = 2
-#: Seconds for each member by which `next_change` is late.
+#: `next_change` returns this many seconds late for each member, to collect further changes.
 _COLLECTING = 0.0005
 
 
 class EtcdDirectory:
-    """Directory on etcd or PostgreSQL.
+    """A node's directory of members and actors, for a cluster that coordinates through etcd or PostgreSQL.
 
     Args:
         store: the cluster's keys.
-        connect: returns the directory of the node at a URL. Serve `partitions` to the other nodes.
+        connect: returns a client for the directory of the node at a URL. The caller must serve this directory's
+            `partitions` to the other nodes.
         host: this node.
         incarnation: number of this start of the node, larger than all before.
-        lease_duration: seconds for which the node may run actors without word from the store.
+        lease_duration: seconds for which the node may run actors without hearing from the store.
         placement: chooses a host for an actor, and pins actors to nodes.
     """
 
@@ -91,10 +92,10 @@ class EtcdDirectory:
         self._tasks = Tasks()
         self._staying: asyncio.Task[None] | None = None
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ start and stop
 
     def start(self) -> None:
-        """Begin to register this node. Returns at once; see `permit`."""
+        """Start registering this node in the background. `permit` returns a number once the node is registered."""
         info = self._host.info
         self._node_id, self._most_holdings = info.id, most_holdings(info)
         self.spawn(self.session.follow(), "follow the keys")
@@ -103,7 +104,7 @@ class EtcdDirectory:
         self._staying = self.spawn(self.session.stay(), "directory registration")
 
     async def leave(self, timeout: float = 2.0) -> None:
-        """Report that all actors of this node have ended, in at most `timeout` seconds. Again has no effect."""
+        """Tell the cluster that all actors of this node have stopped, within `timeout` seconds. Idempotent."""
         staying, self._staying = self._staying, None
         if staying is None:
             return
@@ -117,7 +118,7 @@ class EtcdDirectory:
             _log.warning("%s could not be deregistered; its lease expires by itself: %s", self._node_id, reason)
 
     async def stop(self, timeout: float = 2.0) -> None:
-        """Leave, and end all tasks. Calls that wait for a home fail."""
+        """Leave the cluster, and end all tasks. Calls that wait for an actor's placement fail."""
         try:
             await self.leave(timeout)
         finally:
@@ -150,7 +151,7 @@ class EtcdDirectory:
     # ------------------------------------------------------------ nodes
 
     def members(self) -> Sequence[NodeView]:
-        """See `Directory`. A member is reachable while it has its key in etcd."""
+        """Return the members, this node first. A member counts as reachable while it has its key in etcd."""
         if self._listed is None:
             self._listed = [NodeView(node=member.info, reachable=True) for member in self._view.live.values()]
         now, info = asyncio.get_running_loop().time(), self._host.info
@@ -168,12 +169,15 @@ class EtcdDirectory:
         return [NodeView(node=info, reachable=True, is_self=True), *others]
 
     async def next_change(self) -> None:
-        """See `Directory`. Callers then look at all members, so a large cluster collects changes for a moment."""
+        """Wait until a member joins, leaves or changes.
+
+        Callers then look at all members, so a large cluster waits a moment longer to collect further changes.
+        """
         await self.session.next_change()
         await asyncio.sleep(len(self._view.live) * _COLLECTING)
 
     def hosts_of(self, addressable_type: str) -> Sequence[NodeId]:
-        """See `Directory`."""
+        """Return the ACTIVE nodes that host the actor type, sorted."""
         return self._view.hosts_of(addressable_type)
 
     async def resolve_node(self, node_id: NodeId) -> str:
@@ -203,33 +207,36 @@ class EtcdDirectory:
 
     @property
     def lease_ends(self) -> float:
-        """See `Directory`."""
+        """The loop time at which this node's lease expires unless it is renewed; -inf without a lease."""
         return self.session.lease.ends
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
-        """See `Homes`."""
+        """Return the epoch under which this node may run the actor now, or None if it may not."""
         holding = self.session.holdings.actors.get(reference)
         return None if holding is None or self.permit() is None else holding.epoch
 
     def known_home(self, reference: AddressableReference) -> NodeId | None:
-        """See `Homes`."""
+        """Return the actor's node if the actor runs here or its node is cached, and None otherwise."""
         if self.epoch_of(reference) is not None:
             return self._node_id
         member = self._cache.get(reference) or self._old_cache.get(reference)
         return member.info.id if member is not None and member.life in self._view.live else None
 
     def note_stuck(self, node_id: NodeId, actors: Sequence[AddressableReference]) -> None:
-        """Take a node's report that methods of these actors block its loop. While such come, they do not start here."""
+        """Record a node's report that methods of these actors block its event loop.
+
+        While such reports keep coming, the actors do not start on this node.
+        """
         if self._url(node_id) is not None:
             self._stuck.note(node_id, actors, asyncio.get_running_loop().time())
 
     def _holder_of(self, reference: AddressableReference) -> NodeId | None:
-        """Return the node that has lost its lease, but is still stuck in a method of the actor."""
+        """Return a node that has lost its lease but is still stuck in a method of the actor, or None."""
         stuck = self._stuck.nodes(reference, asyncio.get_running_loop().time())
         return next((node_id for node_id in stuck if self._view.member(node_id) is None), None)
 
     def awaited(self, addressable_type: str) -> str | None:
-        """See `Homes`."""
+        """Return why actors of this type cannot be placed at the moment, or None if nothing delays them."""
         return self._waits.get(addressable_type) if self.permit() is not None else self._lacks_lease
 
     @property
@@ -237,7 +244,7 @@ class EtcdDirectory:
         return self.session.problem or "the lease of this node has expired"
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
-        """See `Homes`. For a single actor it does not ask etcd."""
+        """Drop the cached home of an actor. Without an actor, catch up with etcd, and drop all cached homes."""
         if reference is None:
             await self._catch_up()
             self._cache, self._old_cache = {}, {}
@@ -308,10 +315,11 @@ class EtcdDirectory:
 
     @property
     def _doubt(self) -> str:
-        """Why this node sends no calls to the members yet; empty: it does.
+        """Why this node sends no calls to the members yet; empty if it does send calls.
 
-        The keys may be a copy, whose members run another cluster. Those refuse this node's mark, but earlier releases
-        know no marks. The keys of a copy expire within a lease, and a member that vouches proves that they are none.
+        The keys may be a copy, whose members run another cluster. Such members refuse this node's membership token, but
+        earlier releases know no tokens. The keys of a copy expire within a lease, and a member that vouches for the
+        keys (`View.vouch`) proves that they are no copy.
         """
         if (
             self._was_settled
@@ -325,7 +333,11 @@ class EtcdDirectory:
         return ""
 
     def _guess(self, reference: AddressableReference) -> NodeId | None:
-        """Return the other node that an owner would choose. Most actors live there, so they outlast their owner."""
+        """Guess the actor's home when the owner of its partition cannot be asked, and cache the guess.
+
+        The guess is the node that an owner would choose, unless that is this node. Most actors live there, so they stay
+        reachable after their partition's owner has failed.
+        """
         if (chosen := self._placement.place(reference, self.hosts_of(reference.addressable_type))) is not None:
             self._remember(reference, self._view.member(chosen))
         return self.known_home(reference)
@@ -337,7 +349,11 @@ class EtcdDirectory:
             self._cache[reference] = host
 
     async def _miss_hosts(self, reference: AddressableReference) -> str:
-        """Raise AddressableNotFound, unless a host of the actor's type is about to register."""
+        """Handle an actor whose type has no known host: raise AddressableNotFound, unless a host is about to register.
+
+        Returns:
+            The reason for which the caller has to wait.
+        """
         await self._catch_up()
         name, view = reference.addressable_type, self._view
         expected = itertools.chain([self._host.info], (member.info for member, _ in view.suspects.values()))
@@ -350,14 +366,14 @@ class EtcdDirectory:
 
     @property
     def stalled(self) -> str:
-        """Why partitions stay without an owner; empty: none does, or it is not this node's turn to assign them."""
+        """Why partitions stay without an owner; empty if all have one, or if another node has to assign them."""
         if (problem := self.session.assignment_problem) and (count := self._view.ownerless):
             return f"{count} of {PARTITIONS} partitions have no owner, and this node cannot assign them: {problem}"
         return ""
 
     @property
     def cold_start(self) -> str:
-        """Why this node's partitions wait although no node has failed; empty: they do not."""
+        """Why this node's partitions place no actors yet although no node has failed; empty if they do not wait."""
         if self._view.blind_until is None:
             return ""
         gets_share = len(self._view.live) <= PARTITIONS and self._host.info.capabilities.addressable_types
@@ -366,7 +382,10 @@ class EtcdDirectory:
         return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), self._doubt)
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """See `Homes`. If the owner does not answer, it sends the actor's calls here until a sweep reaches it."""
+        """Give up this node's placement of the actor, and tell the owner of the actor's partition.
+
+        If the owner does not answer, it keeps sending the actor's calls here until the periodic sweep reaches it.
+        """
         self._drop(reference, epoch)
         try:
             await self._vacate(reference, epoch)

@@ -41,11 +41,14 @@ def member_key(node_id: NodeId) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One life of a node.
+    """One registration of a node, as its key in etcd describes it.
 
-    life: the id of its lease in etcd. incarnation: grows with each start of the process. ended: an earlier life of this
-    process, which runs no actors any more; 0: none. storage: identifies where it keeps durable state; empty: nowhere.
-    longest_lease: see `View.longest_lease`.
+    Attributes:
+        life: the id of the registration, which is the id of its lease in etcd.
+        incarnation: grows with each start of the process.
+        ended: the id of an earlier registration of this process, which runs no actors any more; 0 if there is none.
+        storage: identifies where the node keeps durable state; empty if it keeps none.
+        longest_lease: the longest lease, in seconds, of all nodes that may still run actors, as far as this node knows.
     """
 
     info: NodeInfo
@@ -58,7 +61,7 @@ class Member:
 
     @property
     def seniority(self) -> tuple[int, int]:
-        """Sorts the oldest process first."""
+        """A sort key that puts the member with the oldest process first."""
         return self.incarnation, self.life
 
     def encode(self) -> bytes:
@@ -74,7 +77,12 @@ class Member:
 
 
 class Owner(NamedTuple):
-    """The life that owns a partition. term: grows with each new owner, and is at least the Unix time in seconds."""
+    """The owner of a partition.
+
+    Attributes:
+        life: the id of the owning node's registration.
+        term: grows with each new owner, and is at least the Unix time in seconds.
+    """
 
     life: int
     term: int
@@ -84,13 +92,20 @@ NOBODY: Final = Owner(0, 0)
 
 
 def encode_owners(owners: Sequence[Owner]) -> bytes:
-    """Return the value of the key `owners`."""
+    """Return the JSON that etcd's key `owners` stores: the owner of each partition."""
     return dump({"partitions": [{"life": f"{registration:x}", "term": term} for registration, term in owners]})
 
 
 @dataclass(frozen=True)
 class Entry:
-    """A key without the cluster's prefix. value: None if it was deleted. revision: the revision of its last change."""
+    """One of the cluster's keys in etcd, with its value.
+
+    Attributes:
+        key: the key without the cluster's prefix.
+        value: None if the key was deleted.
+        revision: the revision of the key's last change.
+        lease: the id of the lease to which the key is attached; 0 if there is none.
+    """
 
     key: str
     value: bytes | None
@@ -99,7 +114,7 @@ class Entry:
 
     @cached_property
     def content(self) -> Member | tuple[Owner, ...] | ParseError | ConfigurationError | None:
-        """The parsed value, or why it is invalid or too new; None for a key that is deleted or unknown."""
+        """The parsed value, or the error if the value is invalid or too new. None for a deleted or unknown key."""
         if self.value is None or not (self.key == OWNERS or self.key.startswith(MEMBERS)):
             return None
         try:

@@ -1,4 +1,7 @@
-"""The side of the directory that serves other nodes: as the owner of partitions, and as a host that reports."""
+"""The side of the directory that answers other nodes.
+
+As the owner of partitions, a node says where their actors live. As a host, it reports its actors to new owners.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +32,20 @@ _PAGE = 500
 
 
 def most_holdings(info: NodeInfo) -> int:
-    """Return how many actors a node may hold. Beside the active ones, some are about to start or have just ended."""
+    """Return how many actors may be placed on a node at once.
+
+    That is more than its limit of active actors, because some actors are about to start or have just stopped.
+    """
     return 2 * (info.capabilities.max_addressables or 1_000_000) + 10_000
 
 
 class Partitions:
-    """Implements Peer. connect: returns the Peer at a URL. spawn: runs a task until the directory stops."""
+    """Keeps the placement tables of the partitions that this node owns, and answers other nodes as their `Peer`.
+
+    Args:
+        connect: returns a client for the `Peer` at a URL.
+        spawn: runs a task until the directory stops.
+    """
 
     def __init__(
         self,
@@ -55,11 +66,11 @@ class Partitions:
         self._purged = 0
 
     def peer(self, member: Member) -> Peer:
-        """Return the directory of a member, which may be this one."""
+        """Return the `Peer` through which to ask a member: a client, or this object if the member is this node."""
         return self if member.life == self._life else self._connect(member.info.url)
 
     def follow(self) -> None:
-        """Drop the partitions that this node has lost, and begin to rebuild those that it has got."""
+        """Drop the tables of the partitions that this node has lost, and start to rebuild its new partitions."""
         owners, registration = self._view.owners, self._session.holdings.life
         if owners is self._owners and registration == self._life:
             return
@@ -79,7 +90,10 @@ class Partitions:
                 self._rebuilds[owner] = self._spawn(self._rebuild(table), "rebuild partitions")
 
     async def purge(self) -> None:
-        """Free the entries of lives that have ended, one partition in each turn of the event loop."""
+        """Delete the placements on nodes whose registrations have ended.
+
+        Yield to the event loop after each partition.
+        """
         if self._purged != self._view.endings:
             self._purged = self._view.endings
             for table, partition in [(own, each) for own in self.tables.values() for each in own.partitions]:
@@ -87,7 +101,7 @@ class Partitions:
                 await asyncio.sleep(0)
 
     def node_of(self, registration: int) -> NodeId | None:
-        """Return the node of a life that may run actors; None for any other life."""
+        """Return the node that has this registration id, or None if that registration can run no actors."""
         member = (
             self._view.suspects[registration][0]
             if registration in self._view.suspects
@@ -104,20 +118,23 @@ class Partitions:
     # ------------------------------------------------------------ Peer
 
     async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
-        """See `Peer`."""
+        """Return the host of an actor in a partition that this node owns, or why the asking node has to wait."""
         table = self.tables.get(owner)
         if table is None or partition_of(actor) not in table.partitions or self._session.lease.permit() is None:
             return Answer(waits="its partition is getting a new owner")
         return table.locate(actor, asker)
 
     async def vacate(self, actor: str, epoch: int) -> None:
-        """See `Peer`."""
+        """Forget the actor's host, if this node owns the actor's partition and the actor still has this epoch."""
         partition = partition_of(actor)
         if (table := self.tables.get(self._owners[partition])) is not None and partition in table.partitions:
             table.vacate(actor, epoch)
 
     async def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
-        """See `Peer`."""
+        """Yield the actors that this node hosts in the partitions of a new owner, in one page or more.
+
+        Raises ClusterError if this node has another registration, or does not learn of the new owner in time.
+        """
         session = self._session
         if not await session.wait_for(lambda: session.holdings.may_report(owner, registration)):
             raise ClusterError(f"this node has another life, or lacks term {owner.term}", code=Status.UNAVAILABLE)
@@ -161,7 +178,7 @@ class Partitions:
                 table.reported.add(registration)
 
     async def _ask(self, table: Table, member: Member, partitions: Sequence[int]) -> bool:
-        """Put a member's report into the table. Return whether it came whole."""
+        """Ask a member which actors it hosts, and put them into the table. Return whether the report was complete."""
         room = most_holdings(member.info)
         try:
             async with contextlib.aclosing(self.peer(member).report(table.owner, partitions, member.life)) as pages:
@@ -175,9 +192,10 @@ class Partitions:
         return True
 
     async def _eject(self, table: Table, registrations: Sequence[int]) -> None:
-        """Eject nodes that reach etcd but have not answered us for a whole lease: they would block every new owner.
+        """Delete the keys of nodes that reach etcd but have not answered this node for a whole lease.
 
-        The fault may be this node's. So most members must have answered, and it spares those that may have ejected it.
+        Such nodes would block every new owner. But the fault may be this node's. So most members must have answered,
+        and this node spares the members that may have ejected it earlier.
         """
         if len(table.reported) <= len(registrations):
             return

@@ -13,10 +13,13 @@ __all__ = ["Answer", "Host", "Page", "Peer", "Store"]
 
 
 class Answer(NamedTuple):
-    """An owner's answer.
+    """A partition owner's answer to the question where an actor lives.
 
-    life: the actor's host, or the life that should ask to become it; 0: none yet. epoch: the grant, if the host is the
-    asker. waits: why there is no host.
+    Attributes:
+        life: the registration id of the actor's host, or of the node that should ask to become its host; 0 if there is
+            no such node yet.
+        epoch: the epoch under which the asking node may run the actor; 0 unless that node is the host.
+        waits: why the actor has no host yet.
     """
 
     life: int = 0
@@ -25,45 +28,53 @@ class Answer(NamedTuple):
 
 
 class Page(NamedTuple):
-    """A part of a host's report. actors: (actor, epoch) pairs. is_settled: see `View.is_settled`."""
+    """One page of the report in which a node lists its actors for the new owner of their partitions.
+
+    Attributes:
+        actors: (actor, epoch) pairs.
+        is_settled: whether the reporting node is sure that only current members run actors.
+    """
 
     actors: Sequence[tuple[str, int]]
     is_settled: bool
 
 
 class Host(Protocol):
-    """The node, as its directory sees it."""
+    """What the directory needs from the node in which it runs."""
 
     @property
     def info(self) -> NodeInfo: ...
 
     @property
     def storage(self) -> str:
-        """Identifies where the node keeps durable state; empty: nowhere."""
+        """A text that identifies where the node keeps durable state; empty if it keeps none."""
 
     @property
     def waits(self) -> str:
-        """Why the node may not be a member now; empty: it may."""
+        """The reason why the node may not be a member now; empty if it may."""
 
     async def active(self, addressable_type: str) -> Collection[AddressableReference]:
         """Return the actors of a type that run here."""
         ...
 
     async def give_way(self, left: float) -> None:
-        """End the actors that have lost their epochs, within these seconds."""
+        """Stop the actors that this node may no longer run, within `left` seconds."""
 
     def forget(self, node_id: NodeId) -> None:
-        """End the calls to a node that is gone."""
+        """End the open calls to a node that has left the cluster."""
 
     def refuse_to_run(self, reason: OrbitError) -> None:
-        """End the node, which can never be a member."""
+        """Shut this node down, because it can never become a member."""
 
 
 class Peer(Protocol):
-    """The directory of a node; see schema/orbit/lite/directory.proto. Calls have a time limit, and raise OrbitError."""
+    """The calls that one node's directory answers for other nodes; see schema/orbit/lite/directory.proto.
+
+    Calls have a time limit, and raise OrbitError.
+    """
 
     async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
-        """Return the host of an actor in a partition of this owner."""
+        """Return the host of an actor in a partition of this owner. `asker` is the asking node's registration id."""
         ...
 
     async def vacate(self, actor: str, epoch: int) -> None:
@@ -71,7 +82,7 @@ class Peer(Protocol):
         ...
 
     def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
-        """Yield the actors that this life holds in the partitions of a new owner, in one page or more."""
+        """Yield the actors that the node hosts under this registration in a new owner's partitions, in pages."""
         ...
 
 
@@ -97,7 +108,7 @@ class Store(Protocol):
         ...
 
     async def swap(self, key: str, revision: int, value: bytes, lease: int = 0) -> int | None:
-        """Write a key if it still has this revision (0: it is absent). Return its new revision, else None."""
+        """Write a key if it still has this revision (0 for an absent key). Return its new revision, or None if not."""
         ...
 
     async def grant(self, seconds: int) -> int:

@@ -22,10 +22,11 @@ _LONGEST_ACTOR = LONGEST_NAME + len(":s:") + LONGEST_KEY
 
 
 class DirectoryPeerService(lite.DirectoryPeerBase):
-    """Serves this node's directory.
+    """The gRPC service through which other nodes ask this node's directory.
 
-    check_node: raises OrbitError unless a node of the cluster makes the call. check_name: raises OrbitError if the
-    caller's certificate is not that of the given node.
+    Args:
+        check_node: raises OrbitError unless a node of the cluster makes the call.
+        check_name: raises OrbitError unless the caller's certificate belongs to the node that it is called with.
     """
 
     def __init__(
@@ -41,7 +42,7 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
     async def locate(self, locate_request: lite.LocateRequest) -> lite.LocateResponse:
         """Return the host of an actor."""
         owner, actor = Owner(locate_request.owner, locate_request.term), _limited(locate_request.actor)
-        if (asker := self._peer.node_of(locate_request.asker)) is not None:  # an unknown life gets no grant
+        if (asker := self._peer.node_of(locate_request.asker)) is not None:  # unknown askers get no grant
             self._check_name(asker)
         return lite.LocateResponse(*await self._peer.locate(owner, actor, locate_request.asker))
 
@@ -66,7 +67,11 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
 
 
 class DirectoryPeerClient:
-    """The `Peer` at a URL. timeout: seconds for each call, and for each page of a report, which may have thousands."""
+    """Calls the directory of the node at a URL by gRPC. It implements `Peer`.
+
+    Args:
+        timeout: seconds for each call, and for each page of a report, which may have thousands of pages.
+    """
 
     def __init__(self, pool: ConnectionPool, timeout: float, url: str) -> None:
         self._stub = lite.DirectoryPeerStub(pool.channel(url, retry=False))

@@ -45,9 +45,13 @@ PATIENCE = 1 / 4
 
 
 class Session:
-    """Run `follow`, `stay` and `coordinate` as tasks.
+    """Keeps a node registered in etcd, and keeps its copy of the keys (`view`) up to date.
 
-    changed: called after each change of the view or of the life. lost: see `LocalLease`.
+    Run `follow`, `stay` and `coordinate` as tasks.
+
+    Args:
+        changed: called after each change of the view or of this node's registration.
+        lost: called when the lease is lost, with the seconds that are left to stop the actors.
     """
 
     def __init__(
@@ -65,10 +69,10 @@ class Session:
         self.lease_duration = lease_duration
         self.view = View(lease_duration)
         self.lease = LocalLease(lease_duration, lease_duration * _GRACE, self._lease_lost)
-        #: The present life with its actors. Between two lives, its number is 0.
+        #: The current registration with its actors. Between two registrations, its id is 0.
         self.holdings = Holdings(0, self.view)
         self.leases_lost = 0
-        #: The lives that were members when this node lost its lease. One of them may have ejected it.
+        #: The registrations that were members when this node lost its lease. One of them may have ejected this node.
         self.survivors: tuple[int, ...] = ()
         #: Why the last renewal failed; empty: it did not.
         self.problem = "this node has not registered yet"
@@ -82,8 +86,8 @@ class Session:
         self._changed = changed
         self._lost = lost
         self._backoff = Backoff(lease_duration / 500, lease_duration / 20, growth=2.0, low=0.5, high=1.0)
-        self._ended = 0  # the last life that had a key
-        self._revision = 0  # the revision of the present life's key; 0: it has none
+        self._ended = 0  # the last registration that had a key
+        self._revision = 0  # the revision of the current registration's key; 0 if it has no key
         self._unconfirmed: set[bytes] = set()  # values that were sent since, and may have been written
         self._conflict_since = math.inf
         self._watching: asyncio.Timeout | None = None
@@ -98,11 +102,11 @@ class Session:
         return self._backoff.after(failures, random.random())
 
     async def next_change(self) -> None:
-        """Wait until the view or the life changes."""
+        """Wait until the view of the cluster or this node's registration changes."""
         await self._news.wait()
 
     async def wait_for(self, condition: Callable[[], bool]) -> bool:
-        """Give the view a moment to meet a condition. Return whether it does."""
+        """Wait briefly until a change of the view makes `condition` true. Return whether it is true."""
         if not condition():
             with contextlib.suppress(builtins.TimeoutError):
                 async with asyncio.timeout(self.lease_duration * PATIENCE / 2):
@@ -161,11 +165,11 @@ class Session:
     # ------------------------------------------------------------ this node
 
     def announce(self) -> None:
-        """Write the node's present description soon."""
+        """Make the next renewal happen now, so that it writes the node's current description to etcd."""
         self._must_renew.set()
 
     async def stay(self) -> None:
-        """Keep the node a member. Returns only when it can never be one again."""
+        """Register the node, and keep renewing its lease. Return only when the node can never be a member again."""
         loop, failures, warned = asyncio.get_running_loop(), 0, -math.inf
         while True:
             self._must_renew.clear()
@@ -239,9 +243,10 @@ class Session:
         self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * TTL)), self.view)
 
     def _check_storage(self) -> None:
-        """Raise OrbitError if a member keeps durable state elsewhere, or a key has a format that is too new.
+        """Raise OrbitError if a member keeps durable state in another store, or a key has a format that is too new.
 
-        An actor that moves would lose its state, or run both here and on a member that this node cannot see.
+        With another store, an actor that moves would lose its state. With an unreadable key, an actor could run both
+        here and on a member that this node cannot see.
         """
         storage = self._host.storage
         conflicts = [*self._newer.values()] + [
@@ -270,7 +275,11 @@ class Session:
                 )
 
     async def _write(self, registration: int, entry: Entry | None) -> None:
-        """Make the node's key say what the node is. entry: the key as it was just read."""
+        """Write the node's current description to its key, unless the key has it already.
+
+        Args:
+            entry: the key as it was just read.
+        """
         if registration != self.holdings.life:
             return
         if entry is not None and entry.lease == registration and entry.value in self._unconfirmed:
@@ -301,7 +310,10 @@ class Session:
         ).encode()
 
     def _succeed(self, entry: Entry | None) -> None:
-        """Prepare to replace the key of an earlier process. Raises NodeSuperseded for that of a later one."""
+        """Prepare to replace the key that an earlier process of this node has left in etcd.
+
+        Raises NodeSuperseded if a later process has written the key.
+        """
         other = None if entry is None else entry.content
         if not isinstance(other, Member):
             return
@@ -334,7 +346,10 @@ class Session:
         self._lost(left)
 
     async def leave(self) -> None:
-        """Say goodbye, so that nobody waits a lease. All actors must have ended. Raises OrbitError."""
+        """Record in etcd that the node has stopped, and delete its key, so that other nodes need not wait a lease.
+
+        All actors must have stopped before. Raises OrbitError.
+        """
         registration = self.holdings.life
         info = dataclasses.replace(self._host.info, status=NodeStatus.STOPPED)
         goodbye, key = self._describe(info, registration), member_key(info.id)
@@ -354,7 +369,10 @@ class Session:
         return (senior := self.view.senior) is not None and senior.life == self.holdings.life
 
     async def coordinate(self) -> None:
-        """Give each partition an owner. The write compares revisions, so several nodes may try it at once."""
+        """Keep each partition assigned to an owner, until cancelled.
+
+        The write is a compare-and-swap, so several nodes may try it at once.
+        """
         view = self.view
         while True:
             await self._must_assign.wait()
@@ -375,5 +393,8 @@ class Session:
 
 
 def _cause(error: Exception) -> str:
-    """Return the error's text without what differs between attempts: each change of readiness is logged."""
+    """Return the error's text without the part that differs between attempts.
+
+    Each change of this text would be logged as a change of the node's readiness.
+    """
     return (error.message if isinstance(error, OrbitError) else str(error)).partition("; next attempt")[0]

@@ -1,4 +1,4 @@
-"""The `Store` on a real etcd."""
+"""Keeps the directory's keys in an etcd cluster."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["EtcdStore"]
 
 
 class EtcdStore:
-    """See `Store`. The keys are below the path of the client's URL and the cluster's id."""
+    """A `Store` in etcd. Its keys have a prefix that consists of the path of the client's URL and the cluster's id."""
 
     def __init__(self, etcd: Etcd, cluster_id: str) -> None:
         self.prefix = f"{etcd.config.prefix.rstrip('/') or '/orbit-lite'}/{percent_encoded(cluster_id, safe='')}/"

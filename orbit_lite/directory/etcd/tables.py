@@ -1,7 +1,8 @@
 """The placements of actors, as their hosts and the owners of their partitions keep them in memory.
 
-The hosts have the truth. An owner's table has at least the same entries: it gets each one before the host, and loses it
-after the host. An entry too many only sends calls to a node, which then asks for the actor again.
+The hosts' lists are authoritative. An owner's table has at least the same entries: the owner adds each entry before the
+host does, and removes it after the host. An extra entry only sends calls to a node, which then asks for the actor
+again.
 """
 
 from __future__ import annotations
@@ -22,16 +23,16 @@ _NAMED = 3
 
 
 class Table:
-    """The placements in the partitions that a life has got in one term."""
+    """An owner's record of which node hosts each actor, for the partitions that the owner has received in one term."""
 
     def __init__(self, owner: Owner, partitions: Iterable[int], view: View, placement: Placement) -> None:
         self.owner = owner
-        #: For each partition: actor → life of its host, epoch.
+        #: For each partition: actor → (registration id of its host, epoch).
         self.partitions: dict[int, dict[str, tuple[int, int]]] = {partition: {} for partition in partitions}
         self.is_complete = False
-        #: The lives that have reported.
+        #: The registrations that have reported their actors.
         self.reported: set[int] = set()
-        #: The lives that must still report, as of the last `check`. Later ones know this term from their start.
+        #: The registrations that must still report, as of the last `check`. Later ones know this term from their start.
         self.missing: list[int] = []
         self._view = view
         self._placement = placement
@@ -40,7 +41,7 @@ class Table:
         self.check()
 
     def check(self) -> bool:
-        """Return whether the table is complete: every life that may hold a grant of an earlier owner has reported."""
+        """Return whether the table is complete: all nodes that may host actors of earlier owners have reported."""
         view = self._view
         if not self.is_complete:
             if self._listings != view.listings:
@@ -54,7 +55,7 @@ class Table:
         return self.is_complete
 
     def take(self, registration: int, page: Page) -> None:
-        """Take a page of a report. Add the life to `reported` after its last page."""
+        """Add one page of a host's report to the table. After the last page, the caller adds the host to `reported`."""
         for actor, epoch in page.actors:
             entries = self.partitions.get(partition_of(actor))
             if entries is not None and epoch > entries.get(actor, (0, 0))[1]:
@@ -64,7 +65,7 @@ class Table:
 
     @property
     def waits(self) -> str:
-        """Why the table is not complete."""
+        """The reason why the table is not complete yet, as text for messages."""
         view = self._view
         if silent := [view.live[registration].info for registration in self.missing if registration in view.live]:
             names = ", ".join(f"{info.id} at {info.url}" for info in silent[:_NAMED])
@@ -75,9 +76,16 @@ class Table:
         return "the cluster waits one lease after it has found its directory, since nodes that it lacks may still run"
 
     def locate(self, actor: str, asker: int) -> Answer:
-        """Return the host of an actor in these partitions. Raises ParseError for a malformed name.
+        """Return the host of an actor in these partitions, and grant the actor a new epoch if the asker is that host.
 
-        Only the chosen host makes an entry, by asking itself. So a call that never reaches it leaves nothing behind.
+        Only the chosen host creates an entry, by asking for the actor. So a call that never reaches the host leaves
+        nothing behind.
+
+        Args:
+            asker: the registration id of the asking node.
+
+        Raises:
+            ParseError: the actor's name is malformed.
         """
         view, entries = self._view, self.partitions[partition_of(actor)]
         registration = entries.get(actor, (0, 0))[0]
@@ -111,7 +119,7 @@ class Table:
             del entries[actor]
 
     def purge(self, partition: int) -> None:
-        """Free the entries of lives that have ended."""
+        """Delete a partition's placements on nodes whose registrations have ended."""
         entries, may_run = self.partitions.get(partition, {}), self._view.may_run
         for actor in [actor for actor, (registration, _) in entries.items() if not may_run(registration)]:
             del entries[actor]
@@ -123,7 +131,7 @@ class Holding(NamedTuple):
 
 
 class Holdings:
-    """The actors that one life may run."""
+    """The actors that this node may run under one registration, whose id is `life`."""
 
     def __init__(self, registration: int, view: View) -> None:
         self.life = registration
@@ -131,12 +139,19 @@ class Holdings:
         self._view = view
 
     def accept(self, reference: AddressableReference, partition: int, owner: Owner, epoch: int) -> None:
-        """Take a grant, unless the partition has a new owner: this node may have reported to it without this actor."""
+        """Record that an owner has granted the actor to this node, unless the partition has a new owner by now.
+
+        This node may already have sent the new owner a report that lacks the actor.
+        """
         if self._view.owners[partition] == owner:
             self.actors[reference] = Holding(epoch, partition)
 
     def may_report(self, owner: Owner, registration: int) -> bool:
-        """Return whether the question is for this life, and `accept` refuses the grants of the owners before."""
+        """Return whether this node may report its actors to a new owner.
+
+        The request must name this registration. And the view must know the new owner, so that `accept` refuses the
+        grants of earlier owners.
+        """
         return registration == self.life and owner in self._view.owners
 
     def report(self, partitions: Container[int]) -> list[tuple[AddressableReference, int]]:

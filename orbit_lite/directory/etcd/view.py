@@ -1,4 +1,4 @@
-"""One node's copy of the keys in etcd, and the lives that may still run actors although their keys have vanished.
+"""One node's copy of the keys in etcd, and the registrations whose keys have vanished but which may still run actors.
 
 A change of one key costs constant time. Lists are built when somebody asks for them.
 """
@@ -25,23 +25,23 @@ class View:
         self.revision = 0
         #: How often the keys were listed. Changes between two listings are unknown, and etcd may have been restored.
         self.listings = 0
-        #: The members, by life.
+        #: The members, by registration id.
         self.live: dict[int, Member] = {}
-        #: Lives whose keys vanished without a goodbye, and the time when they have certainly stopped their actors.
+        #: Registrations whose keys vanished without a goodbye, and the time by which their actors have stopped.
         self.suspects: dict[int, tuple[Member, float]] = {}
-        #: Until this time, lives may run actors that vanished before the last listing; None: there are none.
+        #: Until this time, nodes that vanished before the last listing may run actors; None if there are no such nodes.
         self.blind_until: float | None = math.inf
-        #: The longest lease of the lives that may run actors. Each member publishes it: leases differ during a rolling
-        #: change of the setting, and a new node must also outwait a life that it has never seen.
+        #: The longest lease of the nodes that may run actors. Each member publishes it: leases differ during a rolling
+        #: change of the setting, and a new node must also outwait a registration that it has never seen.
         self.longest_lease = lease_duration
-        #: Nodes without a life, by key, and the time when they left; the earliest first.
+        #: Nodes that are no longer registered, by key, and the time when they left; the earliest first.
         self.departed: dict[str, tuple[Member, float]] = {}
         #: The owners by partition. Terms never decrease here, whatever etcd says.
         self.owners: tuple[Owner, ...] = (NOBODY,) * PARTITIONS
         self.owners_revision = 0
         #: Whether all partitions need new terms, because etcd has no valid owners, or earlier ones.
         self.needs_terms = False
-        #: Counts the lives that have ended.
+        #: Counts the registrations that have ended.
         self.endings = 0
         self._lease_duration = lease_duration
         self._listed_term = 0
@@ -52,7 +52,7 @@ class View:
     # ------------------------------------------------------------ changes
 
     def replace(self, entries: Sequence[Entry], revision: int, now: float) -> list[NodeId]:
-        """Take a listing of all keys. Return the nodes that vanished without a goodbye."""
+        """Replace the view with a listing of all keys. Return the nodes whose keys vanished without a clean stop."""
         listed = {entry.key for entry in entries}
         deleted = [Entry(key, None, revision) for key in (*self._by_key, OWNERS) if key not in listed]
         lost = self.apply([*deleted, *entries], now)
@@ -64,7 +64,7 @@ class View:
         return lost
 
     def apply(self, entries: Iterable[Entry], now: float) -> list[NodeId]:
-        """Take changes in etcd's order. Return the nodes that vanished without a goodbye."""
+        """Apply changes of keys in etcd's order. Return the nodes whose keys vanished without a clean stop."""
         lost = []
         for entry in entries:
             self.revision, content = entry.revision, entry.content
@@ -113,10 +113,13 @@ class View:
             self._senior = member
 
     def confirm(self, moment: float) -> list[NodeId]:
-        """Let time pass. Return the nodes that are forgotten now.
+        """End the waits for vanished nodes that have run out by `moment`.
 
-        moment: when this node last saw that etcd still has the history of this view. Only that ends a suspicion,
-        because a restored etcd may have the key of a suspect again.
+        Return the departed nodes that are dropped now.
+
+        Args:
+            moment: when this node last saw that etcd still has the history of this view. Only that ends a wait, because
+                a restored etcd may have the key of a vanished node again.
         """
         if self.blind_until is not None and self.blind_until <= moment:
             self.blind_until = None
@@ -135,7 +138,10 @@ class View:
         return forgotten
 
     def vouch(self, term: int) -> None:
-        """Note that a node was settled while it knew this term. So a node that joins does not have to wait a lease."""
+        """Record that a node which knew this term was sure that only current members run actors.
+
+        A node that joins then does not have to wait a lease for nodes that it has never seen.
+        """
         if term > self._listed_term:  # else that node may not know yet what happened before the listing
             self.blind_until = None
 
@@ -143,7 +149,7 @@ class View:
 
     @property
     def is_settled(self) -> bool:
-        """Whether only members may run actors."""
+        """Whether it is certain that only current members run actors, and no node whose key has vanished."""
         return self.blind_until is None and not self.suspects
 
     @property
@@ -152,11 +158,11 @@ class View:
         return sum(owner.life not in self.live for owner in self.owners)
 
     def may_run(self, registration: int) -> bool:
-        """Return whether a life that was a member may still run actors."""
+        """Return whether a current or former registration may still run actors."""
         return registration in self.live or registration in self.suspects
 
     def member(self, node_id: NodeId) -> Member | None:
-        """Return the present life of a node."""
+        """Return the current registration of a node, or None if the node is no member."""
         return self._by_key.get(member_key(node_id))
 
     @property
@@ -179,6 +185,6 @@ class View:
 
 
 def _may_follow(before: Sequence[Owner], after: Sequence[Owner]) -> bool:
-    """Return whether each change has a term that no partition had before."""
+    """Return whether the owners `after` may replace `before`: each changed owner has a term above all earlier terms."""
     latest = max(owner.term for owner in before)
     return all(new == old or new.term > latest for old, new in zip(before, after, strict=True))

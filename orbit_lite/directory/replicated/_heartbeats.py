@@ -1,4 +1,7 @@
-"""Carries out the rules of `_leases`: a node's heartbeats, its answers as a witness, and the leader's verdicts."""
+"""Sends a node's heartbeats, answers those of other nodes, and lets the leader expire silent nodes.
+
+`_leases` explains the protocol and its words.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,10 @@ _FEW_MEMBERS: Final = 7
 
 @dataclass(eq=False, repr=False)
 class Heartbeats:
-    """The leases on heartbeats, as one node takes part in them. Create it when the node starts, and `run` it."""
+    """Runs one node's side of the heartbeat leases: as a lease holder, as a voter, and as the leader.
+
+    Create it when the node starts, and `run` it.
+    """
 
     _log: RaftConsensus
     _machine: DirectoryMachine
@@ -56,13 +62,16 @@ class Heartbeats:
         self._jobs: dict[Hashable, asyncio.Task[None]] = {}
         self._outdated: set[NodeId] = set()  # nodes of an earlier release
         self._named: frozenset[NodeId] = frozenset()  # the leader's voters, which this node's log may lack
-        self._supported = -math.inf  # `Support.since` of any life, while a lease depended on it
+        self._supported = -math.inf  # `Support.since` of any registration, while a lease depended on it
         #: A leader that Raft does not hear here, and the first and the last time at which it said that it leads.
         self._missed: tuple[NodeId, float, float] | None = None
         self._settled: tuple[int, float] = -1, math.inf  # a configuration's index, and since when it is committed
 
     async def run(self) -> None:
-        """Send heartbeats, and judge the others while this node leads, until cancelled."""
+        """Send heartbeats until cancelled.
+
+        While this node leads, also expire the nodes whose heartbeats have stopped.
+        """
         self._begin("judge", self._judge)
         try:
             await self._beat()
@@ -70,7 +79,7 @@ class Heartbeats:
             await self._tasks.cancel()
 
     def _begin(self, key: Hashable, work: Callable[..., Coroutine[Any, Any, None]], *arguments: object) -> None:
-        """Start a job, unless the last one with this key still runs."""
+        """Start `work(*arguments)` as a task, unless the last task with this key still runs."""
         if key not in self._jobs:
             job = self._jobs[key] = self._tasks.spawn(work(*arguments), "a lease's job")
             job.add_done_callback(lambda _: self._jobs.pop(key))
@@ -94,7 +103,7 @@ class Heartbeats:
     # ------------------------------------------------------------ as a witness
 
     def answer(self, request: Renew | Testify) -> Answer:
-        """Answer a node or the leader."""
+        """Answer a node's heartbeat (`Renew`), or the leader's question about a silent node (`Testify`)."""
         record, now = self._machine.nodes.get(request.node_id), self._now()
         known = None if record is None else record.register
         if isinstance(request, Renew):
@@ -104,7 +113,7 @@ class Heartbeats:
         return Answer(silence, self._voters, self._log.is_leader())
 
     def note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
-        """Take the report of a node whose loop is stuck."""
+        """Record a node's report that methods of these actors block its event loop."""
         if node_id in self._machine.nodes:
             self._stuck.note(node_id, actors, self._now())
 
@@ -114,7 +123,7 @@ class Heartbeats:
         return self._witness.silence(record.register, self._now()) if is_heard else None
 
     def follow(self, change: NodeChange | Resync) -> None:
-        """Handle a change of the directory's machine."""
+        """Count each changed registration as a heartbeat of its node, and forget the nodes that have left."""
         changed = self._machine.nodes if isinstance(change, Resync) else {change.node_id: change.record}
         for node_id, record in changed.items():
             if record is None:
@@ -145,12 +154,15 @@ class Heartbeats:
         return frozenset(members if len(members) <= _FEW_MEMBERS else ())
 
     def _is_in_haste(self, now: float) -> bool:
-        """Return whether the last heartbeat was in vain, and the next one is worth sending early."""
+        """Return whether to send the next heartbeat early, because no majority has answered the last one."""
         is_late = now - self._registration.support.since > 1.5 * self._pace.interval
         return is_late and self._wants_length and (self._registration.has_lease or self._log.get_leader() is not None)
 
     def _unheard_leader(self) -> NodeId | None:
-        """Return a leader that answers, but whose own messages do not arrive. Actors could save nothing here then."""
+        """Return the leader if it answers heartbeats although its Raft messages do not arrive here, or else None.
+
+        Actors on this node could save nothing in that state.
+        """
         if self._log.get_leader() is not None or self.has_stand_in:
             self._missed = None
         if self._missed is None:
@@ -159,7 +171,7 @@ class Heartbeats:
         return leader if now - first > interval and now - last < 1.5 * interval else None
 
     async def _probe(self, leader: NodeId) -> None:
-        """Ask whether it still leads, without asking for support."""
+        """Ask a node whether it is still the leader, without renewing this node's lease."""
         self._note_leader(leader, await self._hear(leader, Testify(self._log.node_id, 0, 0)))
 
     def _note_leader(self, witness: NodeId, answer: Answer | None) -> None:
@@ -214,7 +226,11 @@ class Heartbeats:
             self._settled = core.log.configuration_index, self._now()
 
     def _look_at(self, record: NodeRecord) -> float:
-        """Begin what is due about a node. Return the seconds until something may be."""
+        """As the leader, check a node's lease, and start to suspect or expire the node if that is due.
+
+        Returns:
+            The seconds until the node needs the next check.
+        """
         known, now = record.register, self._now()
         node_id = known.info.id
         if known.info.status is NodeStatus.STOPPED:
@@ -247,14 +263,14 @@ class Heartbeats:
             return False
 
     async def _end(self, known: Register) -> None:
-        """Suspect a life, and end it if the witnesses agree."""
+        """Commit a suspicion of a silent node, and expire the node if a majority of the voters confirms its silence."""
         if not _leases.is_suspected(known) and not await self._commit(known := _leases.suspicion(known)):
             return
         if await self._is_over(known):
             await self._expire(known, _leases.length_of(known))
 
     async def _outwait(self, known: Register) -> None:
-        """Suspect a stuck life that has only the lease in the log, and end it after that lease."""
+        """Suspect a stuck node that has no heartbeat lease, wait for its whole lease in the log, and then expire it."""
         suspected, length = known if _leases.is_suspected(known) else _leases.suspicion(known), known.lease_ms / 1000
         for _ in range(3):
             if not await self._commit(suspected):  # again and again, or the log's clock would free all its actors
@@ -273,7 +289,10 @@ class Heartbeats:
             _log.warning("%s sent no heartbeat for %g s: its actors move%s", node_id, length, kept)
 
     async def _is_over(self, suspected: Register) -> bool:
-        """Ask all witnesses, and return as soon as enough of them have answered."""
+        """Ask the voters about a suspected node, and return whether its lease has certainly expired.
+
+        This returns as soon as a majority has answered.
+        """
         self._follow_voters()
         voters, asked, length = self._voters, self._now(), _leases.length_of(suspected)
         settled = asked - self._settled[1]

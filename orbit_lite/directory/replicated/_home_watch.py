@@ -22,7 +22,10 @@ class HomeWatch:
 
     This node's own clock decides when its actors must stop, because a partitioned node does not hear of changes. A
     change in the directory has already happened, so actors that no longer belong here stop at once. Call `start`, and
-    `close` when the actors are closed. forget: takes each node that is gone.
+    `close` when the actors are closed.
+
+    Args:
+        forget: called with each node that the cluster has dropped.
     """
 
     def __init__(self, directory: ReplicatedDirectory, actors: ActorSystem, forget: Callable[[NodeId], None]) -> None:

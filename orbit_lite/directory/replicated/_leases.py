@@ -1,18 +1,22 @@
-"""The rules of leases on heartbeats. No I/O: each time is an argument, in seconds of the own monotonic clock.
+"""The rules of leases on heartbeats, which let a cluster replace a dead node quickly and never run an actor twice.
 
-**The protocol.** Each life of a node asks all voters, its *witnesses*, for support, several times in a lease. It may
+There is no I/O here: each time is an argument, in seconds of the own monotonic clock. A node's *registration* lasts
+until the node stops or loses its lease. The field `incarnation` numbers the registrations, and `revision` numbers the
+`Register` entries within each.
+
+**The protocol.** A registered node asks all voters, its *witnesses*, for *support*, several times in a lease. It may
 run actors until one lease, less a margin, after it asked for the support that a majority gave. The leader takes no
 special part in that, so a change of the leader costs no healthy node its lease, and a dead leader's lease runs out
-during the election. To end a life, the leader
+during the election. To end a registration, the leader
 
-1. commits a *suspicion*. A witness that has applied it supports that life no more;
-2. asks those witnesses how long ago they last supported it;
+1. commits a *suspicion*. A witness that has applied it supports that registration no more;
+2. asks those witnesses how long ago they last supported the registration;
 3. commits the *expiry*, once a majority says: a whole lease ago. That entry frees all the node's actors.
 
 **Why no actor runs twice, and no read is stale.** The majority that gave the node's latest support shares a witness
 with the majority of step 3. That witness has counted a whole lease since its answer, and the node counts less, from
 before its question. This needs clocks whose rates differ by at most `CLOCK_DRIFT`, and that run while a process is
-paused; they need not show the same time. A life whose support has had a gap never runs actors again.
+paused; they need not show the same time. A registration whose support has had a gap never runs actors again.
 
 - *A pause* of the node ends its lease, because each call reads the clock. A pause of a witness or the leader only
   delays the expiry: what a majority has testified stays true.
@@ -20,21 +24,22 @@ paused; they need not show the same time. A life whose support has had a gap nev
 - *A witness that restarts* has forgotten whom it supported, so it counts from its start. It may not have applied a
   suspicion again yet, so it supports nobody until it has caught up with the log.
 - *A wrong suspicion* is harmless. It takes the registration's next revision, and so does the expiry. A node that sees
-  it registers a later revision, after which the log refuses the expiry. Only then do witnesses support it again.
-  A life that has no lease yet takes a new revision each time, so no late verdict fits the one that gives it a lease.
-- *The length* of the lease is part of the registration. A node counts with a shorter one before it proposes it, and
-  with a longer one after it is committed. A suspicion of an earlier revision is refused, so it has the right length.
-- *Shards* may never hear of a shorter lease. So a node registers none that ends before its promises to them, a witness
-  also counts from each registration, and a new life waits for those promises.
+  it registers a later revision, after which the log refuses the expiry. Only then do witnesses support the node again.
+  A node that has no lease yet takes a new revision for each attempt, so no late verdict fits the revision that gives it
+  a lease.
+- *The length* of the lease is part of the `Register` entry. A node assumes a shorter lease before it proposes it, and a
+  longer lease after it is committed. A suspicion of an earlier revision is refused, so it has the right length.
+- *Shards* may never hear of a shorter lease. So a node registers no lease that ends before its promises to them, a
+  witness also counts from each `Register` entry, and a new registration waits for those promises.
 - *The voters change* one at a time. Support and testimony name the witness's voters, and count only towards a majority
   of those. Once a change is committed, no majority names earlier voters any more, and the leader waits a lease.
-- *Earlier releases* apply suspicion and expiry alike, since both are registrations. Their leaders end leases by the
-  clock in the log, so a node always keeps that lease, too, and stops when either ends. They are no witnesses: while one
-  of them votes, nodes register without heartbeats, and only the lease in the log counts.
+- *Earlier releases* apply suspicion and expiry alike, since both are `Register` entries. Their leaders end leases by
+  the clock in the log, so a node always keeps that lease, too, and stops when either ends. They are no witnesses: while
+  one of them votes, nodes register without heartbeats, and only the lease in the log counts.
 
 **A stuck node** reports from a thread which actors block its loop. The expiry names them, and no node runs them until
-the reports end or the node begins a new life. If it has only the lease in the log, as in its first moments, no witness
-can testify. But the log refuses its renewals after a suspicion, so the leader then waits for that whole lease.
+the reports end or the node begins a new registration. If it has only the lease in the log, as in its first moments, no
+witness can testify. But the log refuses its renewals after a suspicion, so the leader then waits for that whole lease.
 """
 
 from __future__ import annotations
@@ -59,7 +64,7 @@ BEATS: Final = 5
 #: A lease outlasts this many times the longest delay of the last `_MEMORY` seconds.
 _HEADROOM: Final = 2.5
 _MEMORY: Final = 300.0
-#: Lives of one node that a witness tells apart.
+#: The most registrations of one node that a witness tells apart.
 _KEPT_REGISTRATIONS: Final = 4
 
 #: Tags of a registration: the lease in milliseconds; the leader's suspicion; the actors that stay after the expiry.
@@ -71,7 +76,7 @@ _TAGS = _LENGTH, _SUSPECTED, _HELD = "orbit.lease", "orbit.suspected", "orbit.he
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """A life of a node asks for support."""
+    """A heartbeat, with which a node asks a voter to support the lease of its current registration."""
 
     node_id: NodeId
     incarnation: int
@@ -79,7 +84,11 @@ class Renew:
 
 @dataclass(frozen=True, slots=True)
 class Testify:
-    """The leader asks how long ago a life was last supported. revision: that of the suspicion."""
+    """The leader's question to a voter: how long ago did it last accept a heartbeat of this suspected registration?
+
+    Attributes:
+        revision: the revision of the log entry in which the leader has suspected the node.
+    """
 
     node_id: NodeId
     incarnation: int
@@ -88,7 +97,13 @@ class Testify:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """silence: seconds since the witness supported the life; None: it refuses. voters: the latest in its log."""
+    """A voter's answer to `Renew` or `Testify`.
+
+    Attributes:
+        silence: seconds since the voter last supported the registration; None if it refuses the request.
+        voters: the latest set of voters in the answering node's log.
+        is_leader: whether the answering node is the leader.
+    """
 
     silence: float | None
     voters: frozenset[NodeId]
@@ -103,34 +118,37 @@ def _tagged(info: NodeInfo, tags: Mapping[str, str]) -> NodeInfo:
 
 
 def plain(info: NodeInfo) -> NodeInfo:
-    """Return the description without the tags of this module."""
+    """Return a node's description without the internal tags that carry its lease's length and state."""
     return _tagged(info, {name: value for name, value in info.capabilities.tags.items() if name not in _TAGS})
 
 
 def with_length(info: NodeInfo, length: float) -> NodeInfo:
-    """Return the description with which a node registers such a lease; inf: it has none on heartbeats."""
+    """Return a node's description with the tag for a heartbeat lease of `length` seconds; without it for inf."""
     tags = plain(info).capabilities.tags
     return _tagged(info, tags if length == math.inf else {**tags, _LENGTH: str(math.ceil(length * 1000))})
 
 
 def length_of(register: Register) -> float:
-    """Return the seconds of the registered lease on heartbeats; inf: there is none."""
+    """Return the length in seconds of the entry's heartbeat lease, or inf if the entry has no such lease."""
     text = register.info.capabilities.tags.get(_LENGTH, "")
     return int(text) / 1000 if text.isdecimal() else math.inf
 
 
 def is_suspected(register: Register) -> bool:
-    """Return whether this is a suspicion or an expiry."""
+    """Return whether the leader wrote this entry because the node is silent: to suspect the node, or to expire it."""
     return _SUSPECTED in register.info.capabilities.tags
 
 
 def is_expiry(register: Register) -> bool:
-    """Return whether the leader has ended this life."""
+    """Return whether the leader wrote this entry to end a silent node's registration."""
     return is_suspected(register) and register.info.status is NodeStatus.STOPPED
 
 
 def suspicion(register: Register) -> Register:
-    """Return the entry that ends the support of a life. Nodes leave out the revision after each of their own."""
+    """Return the entry with which the leader suspects a node. After it, voters refuse the node's heartbeats.
+
+    The entry takes the next revision, which is free because nodes count their own revisions in steps of two.
+    """
     info = register.info
     return replace(
         register, info=_tagged(info, {**info.capabilities.tags, _SUSPECTED: ""}), revision=register.revision + 1
@@ -138,7 +156,11 @@ def suspicion(register: Register) -> Register:
 
 
 def expiry(suspected: Register, held: Iterable[AddressableReference] = ()) -> Register:
-    """Return the entry that ends a suspected life, and frees its actors except the held ones."""
+    """Return the entry that ends a suspected registration, and frees its actors.
+
+    Args:
+        held: the actors in whose methods the node is stuck. They may not start elsewhere yet.
+    """
     tags = {name: value for name, value in suspected.info.capabilities.tags.items() if name != _HELD}
     if actors := [reference_to_json(reference) for reference in sorted(held)]:
         tags[_HELD] = dump(actors).decode()
@@ -146,7 +168,7 @@ def expiry(suspected: Register, held: Iterable[AddressableReference] = ()) -> Re
 
 
 def held_by(register: Register) -> list[AddressableReference]:
-    """Return the actors that an expiry holds."""
+    """Return the actors that an expiry keeps from starting elsewhere, because the expired node is stuck in them."""
     try:
         return [reference_from_json(actor) for actor in json.loads(register.info.capabilities.tags.get(_HELD, "[]"))]
     except (ParseError, ValueError, TypeError):
@@ -157,19 +179,23 @@ def held_by(register: Register) -> list[AddressableReference]:
 
 
 def is_replaceable(node_id: NodeId, voters: Collection[NodeId]) -> bool:
-    """Return whether the cluster can decide without the node. If not, a short lease would gain nothing."""
+    """Return whether the other voters form a majority without the node. If not, a short lease would gain nothing."""
     return 2 * sum(voter != node_id for voter in voters) > len(voters)
 
 
 class Support:
-    """The support of one life. since: when it asked for the latest support that a majority gave."""
+    """Counts the voters' answers to the heartbeats of one registration.
+
+    Attributes:
+        since: when the node sent the latest heartbeat that a majority has accepted.
+    """
 
     def __init__(self) -> None:
         self.since = -math.inf
         self._latest: dict[NodeId, tuple[float, frozenset[NodeId]]] = {}
 
     def take(self, witness: NodeId, asked: float, answer: Answer) -> bool:
-        """Count an answer to `Renew`. Return whether `since` has advanced."""
+        """Count a voter's answer to the heartbeat that was sent at `asked`. Return whether `since` has advanced."""
         voters = answer.voters
         if answer.silence is None or witness not in voters:
             return False
@@ -182,7 +208,11 @@ class Support:
 
 
 class Pace:
-    """Chooses the length of the lease from the delays of its renewals. grace: see `LocalLease`."""
+    """Chooses the length of the heartbeat lease: the slower the recent renewals, the longer the lease.
+
+    Args:
+        grace: the last seconds of a lease, in which the node stops its actors and runs no calls.
+    """
 
     def __init__(self, shortest: float, longest: float, grace: float) -> None:
         self.interval = shortest / BEATS
@@ -196,7 +226,10 @@ class Pace:
         return usable(length, self._grace) - self.interval
 
     def note(self, gap: float, now: float) -> None:
-        """Note the seconds from asking for one support to getting the next."""
+        """Record the delay of a renewal.
+
+        `gap` is the seconds from sending one accepted heartbeat to the next's answer.
+        """
         delay = gap - self.interval
         if delay < self._bears(self._lengths[-1]):  # else it was an outage, which no lease would have outlasted
             while self._delays and self._delays[-1][1] <= delay:
@@ -204,7 +237,7 @@ class Pace:
             self._delays.append((now, delay))
 
     def length(self, now: float) -> float:
-        """Return the seconds of the lease to register."""
+        """Return the length in seconds of the lease that the node should register now."""
         while self._delays and self._delays[0][0] < now - _MEMORY:
             self._delays.popleft()
         return self._length_at(now)
@@ -222,14 +255,21 @@ class Pace:
 
 
 class Witness:
-    """What one process remembers of the others. `known` is always the node's registration in the own replica."""
+    """A voter's memory of when it last got a heartbeat from each node.
+
+    The argument `known` of the methods is always that node's latest `Register` entry in the local replica.
+    """
 
     def __init__(self, now: float) -> None:
         self._heard: dict[NodeId, dict[int, float]] = {}
-        self._forgotten = now  # no life that is missing in `_heard` was supported later
+        self._forgotten = now  # no registration that is missing in `_heard` was supported later
 
     def renew(self, request: Renew, known: Register | None, now: float, *, is_current: bool) -> float | None:
-        """Return `Answer.silence`. is_current: the replica has all that was committed before this process began."""
+        """Handle a heartbeat. Return 0.0 to support the node's lease, or None to refuse.
+
+        Args:
+            is_current: whether the local replica has all that was committed before this process began.
+        """
         if known is not None and (known.incarnation, is_suspected(known)) > (request.incarnation, False):
             return None
         heard = self._heard.setdefault(request.node_id, {})
@@ -239,14 +279,14 @@ class Witness:
         return 0.0 if is_current else None
 
     def testify(self, request: Testify, known: Register | None, now: float) -> float | None:
-        """Return `Answer.silence`."""
+        """Return the seconds since the suspected node's last heartbeat, or None if the replica lacks that suspicion."""
         if known is None or not is_suspected(known):
             return None
         is_same = (known.incarnation, known.revision) == (request.incarnation, request.revision)
         return self.silence(known, now) if is_same else None
 
     def silence(self, known: Register, now: float) -> float:
-        """Return the seconds for which this witness has certainly not supported the life."""
+        """Return the seconds for which this voter has certainly accepted no heartbeat of the registration."""
         return now - self._heard.get(known.info.id, {}).get(known.incarnation, self._forgotten)
 
     def forget(self, node_id: NodeId) -> None:

@@ -23,13 +23,19 @@ _node_id = lru_cache(1_000)(NodeId.parse)
 
 
 def stuck_report(node_id: NodeId, actors: Iterable[AddressableReference]) -> lite.StuckReport:
-    """Return the request for `STUCK_PATH`."""
+    """Return the request with which a node reports that methods of these actors block its event loop."""
     return lite.StuckReport(str(node_id), [actor_to_text(actor) for actor in actors][:MOST_HELD])
 
 
 @dataclass(eq=False, repr=False)
 class StuckService(lite.LeasesBase):
-    """Takes the reports of stuck nodes, and nothing else. check_node, check_name: as for `DirectoryPeerService`."""
+    """The part of the gRPC service `Leases` that receives the reports of nodes whose event loops are blocked.
+
+    Attributes:
+        note: called with the reporting node, and the actors in whose methods it is stuck.
+        check_node: raises OrbitError unless a node of the cluster makes the call.
+        check_name: raises OrbitError unless the caller's certificate belongs to the node that it is called with.
+    """
 
     note: Callable[[NodeId, list[AddressableReference]], None]
     check_node: Callable[[CallContext | None], None]
@@ -39,7 +45,7 @@ class StuckService(lite.LeasesBase):
         self.check_node(call.context)
 
     async def report_stuck(self, stuck_report: lite.StuckReport) -> lite.StuckReply:
-        """Hold the actors in which a node is stuck."""
+        """Record the actors in whose methods the calling node is stuck, so that they do not start elsewhere."""
         self.check_name(node_id := _node_id(stuck_report.node_id))
         if len(stuck_report.actors) > MOST_HELD:
             raise ParseError(f"actors: at most {MOST_HELD}, got {len(stuck_report.actors)}")
@@ -49,18 +55,22 @@ class StuckService(lite.LeasesBase):
 
 @dataclass(eq=False, repr=False)
 class LeasesService(StuckService):
-    """Serves this node's replicated directory. witness: answers another member about a lease."""
+    """The gRPC service `Leases` of a node with the replicated directory.
+
+    Attributes:
+        witness: answers another member's heartbeat, or the leader's question about a silent node.
+    """
 
     witness: Callable[[Renew | Testify], Answer]
     log: RaftConsensus
 
     async def renew(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
-        """Support a life, or refuse."""
+        """Answer another node's heartbeat: support its lease, or refuse."""
         self.check_name(node_id := _node_id(lease_question.node_id))
         return self._answer(lease_question, Renew(node_id, lease_question.incarnation))
 
     async def testify(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
-        """Say how long ago a suspected life was supported."""
+        """Tell the leader how long ago this node last accepted a heartbeat of a suspected node."""
         asked = lease_question
         return self._answer(asked, Testify(_node_id(asked.node_id), asked.incarnation, asked.revision))
 
@@ -72,9 +82,13 @@ class LeasesService(StuckService):
 
 
 class Witnesses:
-    """Reaches each witness on a connection of its own, so that no heartbeat waits for other calls.
+    """Sends heartbeats and questions about leases to the voters.
 
-    addresses: returns those of the members. timeout: seconds for a dial, and for an answer.
+    Each voter gets a dedicated connection, so that no heartbeat waits for other calls.
+
+    Args:
+        addresses: returns the addresses of the members.
+        timeout: seconds to connect, and seconds for an answer.
     """
 
     def __init__(
@@ -87,7 +101,10 @@ class Witnesses:
         self._channels: dict[NodeId, tuple[str, Channel]] = {}
 
     async def ask(self, witness: NodeId, request: Renew | Testify) -> Answer:
-        """See `AskWitness`."""
+        """Send a request to a voter, and return its answer.
+
+        Raises OrbitError, with the code UNIMPLEMENTED if the voter runs an earlier release.
+        """
         method, revision = ("Renew", 0) if isinstance(request, Renew) else ("Testify", request.revision)
         founding, channel = self._log.founding, self._channel(witness)
         question = lite.LeaseQuestion(str(witness), founding, str(request.node_id), request.incarnation, revision)

@@ -72,9 +72,12 @@ class Tick:
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """A node describes itself, and is trusted for a lease. Repeating this before the lease ends renews it.
+    """The command with which a node describes itself and gets a lease. A repeat before the lease ends renews it.
 
-    incarnation: grows with each start of the node. revision: grows whenever `info` changes. info.lease: None.
+    Attributes:
+        info: the node's description. Its `lease` is None.
+        incarnation: grows with each start of the node, and after each lost lease.
+        revision: grows whenever `info` changes.
     """
 
     info: NodeInfo
@@ -85,7 +88,7 @@ class Register:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Let the actor live on this node, unless it lives somewhere already."""
+    """The command that places an actor on a node, unless the actor has a home already."""
 
     reference: AddressableReference
     node_id: NodeId
@@ -93,7 +96,7 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """The actor's node gives up the placement with this epoch."""
+    """The command with which a node gives up an actor that was placed on it with this epoch."""
 
     reference: AddressableReference
     node_id: NodeId
@@ -127,21 +130,25 @@ class Refusal(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Ticked:
-    """The time of the cluster's clock."""
+    """The reply to `Tick`: the new time of the cluster's clock."""
 
     now_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class Registered:
-    """The node is trusted until the cluster's clock reaches `expires_ms`."""
+    """The reply to `Register`: the node's lease lasts until the cluster's clock reaches `expires_ms`."""
 
     expires_ms: int
 
 
 @dataclass(frozen=True, slots=True)
 class ActorPlacement:
-    """An actor's home. epoch: grows with each placement, and fences writes in the actor's name."""
+    """The node on which an actor lives.
+
+    Attributes:
+        epoch: grows with each placement, and is the fencing token for writes in the actor's name.
+    """
 
     node_id: NodeId
     epoch: int
@@ -149,7 +156,11 @@ class ActorPlacement:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """was_held: whether the actor still had the placement with this epoch."""
+    """The reply to `Release`.
+
+    Attributes:
+        was_held: whether the actor still had the placement with this epoch.
+    """
 
     was_held: bool
 
@@ -181,7 +192,10 @@ def encode_command(command: Command) -> bytes:
 
 
 def _written(reference: AddressableReference) -> str:
-    """Return what `dump` would. It takes several times as long, and every member writes every actor's commands."""
+    """Return an actor's reference as canonical JSON.
+
+    `dump` gives the same text but takes several times as long, and every member encodes every actor's commands.
+    """
     parts = [_quoted(part) if isinstance(part, str) else f"{part:d}" for part in reference_to_json(reference)]
     return f"[{','.join(parts)}]"
 
@@ -254,7 +268,7 @@ def _decode(data: bytes, read: Callable[[Any], _V], write: Callable[[_V], bytes]
 
 
 def register_to_json(register: Register) -> dict[str, Any]:
-    """Return the fields of the command."""
+    """Return a `Register` command as a dict for JSON."""
     return {
         **info_to_json(register.info),
         "incarnation": register.incarnation,

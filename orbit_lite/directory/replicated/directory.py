@@ -116,24 +116,24 @@ class ReplicatedLog(Protocol):
 
 
 class ReplicatedDirectory:
-    """Directory over a state machine that all members of the cluster replicate.
-
-    Args:
-        log: the consensus in which `machine` applies the commands of kind DIRECTORY.
-        info: describes this node; None for a node that only asks.
-        incarnation: number of this start of the node, larger than all before.
-        lease_duration: seconds for which the cluster trusts a node without hearing from it.
-        placement: chooses a host for an actor, and pins actors to nodes.
-        seeds: addresses of nodes that do not register, such as those of Orbit-RS.
-        expected_nodes: see `ColdStart`.
-        request_timeout: seconds for one request to the cluster.
-        on_lease_lost: called when this node must stop acting in its actors' names, with the seconds that are left until
-            others may act in them: `grace`, or less when it is called late.
-        witnesses: reaches the `_witness` of other members. With it, and a `RaftConsensus` as the log, leases ride on
-            heartbeats, and the cluster replaces a silent node after `failover_timeout` seconds.
+    """A node's directory of members and actors, kept in a state machine that all members replicate.
 
     `start` registers the node and keeps it registered. While the node leads the cluster, it also advances the cluster's
     clock. `stop` reports that it hosts nothing any more.
+
+    Args:
+        log: the consensus in which `machine` applies the commands of kind DIRECTORY.
+        info: describes this node; None for a node that only reads the directory.
+        incarnation: number of this start of the node, larger than all before.
+        lease_duration: seconds for which the cluster trusts a node without hearing from it.
+        placement: chooses a host for an actor, and pins actors to nodes.
+        seeds: addresses of nodes that do not register, such as the nodes of Orbit-RS.
+        expected_nodes: how many nodes start together. The first placements wait briefly for them.
+        request_timeout: seconds for one request to the cluster.
+        on_lease_lost: called when this node must stop its actors, with the seconds that are left until other nodes may
+            run them: `grace`, or less when it is called late.
+        witnesses: sends heartbeats to other members. With it, and a `RaftConsensus` as the log, heartbeats renew the
+            leases, and the cluster replaces a silent node after `failover_timeout` seconds.
     """
 
     def __init__(
@@ -207,12 +207,13 @@ class ReplicatedDirectory:
         self._heartbeats: Heartbeats | None = None
         self._held: set[AddressableReference] = set()  # the actors in which nodes without a lease are stuck
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ start and stop
 
     async def start(self, info: NodeInfo | None = None, *, incarnation: int | None = None) -> None:
-        """Start to register this node, and to measure time while it leads. Returns at once; see `has_lease`.
+        """Start registering this node in the background, and advancing the cluster's clock while the node leads.
 
-        info, incarnation: set them here if they were unknown when the directory was created.
+        `has_lease` tells when the node is registered. Pass `info` and `incarnation` here if they were unknown when the
+        directory was created.
         """
         if self._tasks:
             raise ConfigurationError("the directory was started before")
@@ -236,7 +237,7 @@ class ReplicatedDirectory:
         await self._registration.stay()
 
     async def stop(self, timeout: float = 2.0) -> None:
-        """Report that this node hosts nothing any more, in at most `timeout` seconds, and end. Idempotent."""
+        """End the directory's tasks, and deregister this node within `timeout` seconds. Idempotent."""
         tasks, self._tasks, self._heartbeats = self._tasks, [], None
         for task in tasks:
             task.cancel()
@@ -267,7 +268,11 @@ class ReplicatedDirectory:
                 _log.warning("%s could not be deregistered; its lease runs out by itself: %s", info.id, reason)
 
     async def _withdraw(self) -> bytes | None:
-        """Give up the lease of a node that is behind. Return the entry that frees its actors; None if it only asks."""
+        """Give up the lease of this node, which has fallen behind the log.
+
+        Returns:
+            The encoded command that frees the node's actors; None for a node that never registers.
+        """
         info = self._registration.info
         if info is None:
             return None
@@ -275,7 +280,10 @@ class ReplicatedDirectory:
         return encode_command(await self._registration.withdraw(absent))
 
     def _use_stand_in(self, propose: Callable[..., Coroutine[Any, Any, bytes]] | None) -> None:
-        """Propose by this function instead of the log: a node that has left consensus keeps its lease to `leave`."""
+        """Send commands through `propose` instead of the local log, or through the log again with None.
+
+        A node that has left the Raft group thus keeps its lease until it calls `leave`.
+        """
         self._stand_in = propose
         if self._heartbeats is not None:
             self._heartbeats.has_stand_in = propose is not None
@@ -293,7 +301,7 @@ class ReplicatedDirectory:
 
     @property
     def on_lease_lost(self) -> Callable[[float], None] | None:
-        """The callback for a lost lease, see the class."""
+        """The callback for when this node must stop its actors. It gets the seconds that are left for that."""
         return self._registration.on_lease_lost
 
     @on_lease_lost.setter
@@ -314,21 +322,24 @@ class ReplicatedDirectory:
         await self._registration.set(info)
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the seeds."""
+        """Replace the seeds: the configured addresses of nodes that do not register."""
         self._seeds = dict(seeds)
 
     def announce(self, info: NodeInfo) -> None:
-        """Do the same as `set_self` without waiting for the cluster."""
+        """Register a new description of this node in the background, without waiting for the cluster."""
         self._registration.announce(info)
 
     @property
     def has_lease(self) -> bool:
-        """Whether the cluster certainly trusts this node now."""
+        """Whether this node has a valid lease now, and so may run actors."""
         return self._registration.has_lease
 
     @property
     def lease_ends(self) -> float:
-        """See `Directory`. Shards rely on this time, so it allows for a shorter lease that the node may register."""
+        """The loop time until which this node may run actors without a renewal.
+
+        Shards rely on this time, so it allows for a shorter lease that the node may register meanwhile.
+        """
         ends = self._registration.lease.ends
         if self._heartbeats is not None and len(self._log.get_cluster_nodes()) > 1:
             now = asyncio.get_running_loop().time()
@@ -337,9 +348,10 @@ class ReplicatedDirectory:
         return ends
 
     def _assured(self) -> float:
-        """Return seconds for which the lease of a cluster's only member lasts, however late it renews; else 0.
+        """Return the seconds for which this node's lease lasts even without a renewal; 0 unless it is the only member.
 
-        Only its own ticks use up that lease, so its replica says how much is left. Half is for ticks under way.
+        Only the node's own ticks of the cluster's clock use up that lease, so its replica says how much is left. The
+        result is half of that, to allow for ticks that are not applied yet.
         """
         log, registration = self._log, self._registration
         is_raft = self._heartbeats is not None or isinstance(log, RaftConsensus)
@@ -380,7 +392,10 @@ class ReplicatedDirectory:
         return self._heartbeats.answer(request)
 
     def _note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
-        """Take a node's report that methods of these actors block its loop. While such come, they do not move."""
+        """Record a node's report that methods of these actors block its event loop.
+
+        While such reports keep coming, the actors do not move.
+        """
         if self._heartbeats is not None:
             self._heartbeats.note_stuck(node_id, actors)
 
@@ -391,9 +406,9 @@ class ReplicatedDirectory:
     # ------------------------------------------------------------ who is where
 
     def members(self) -> Sequence[NodeView]:
-        """See `Directory`. The list is reused for a second, unless something changes.
+        """Return the members, this node first. The list is cached for a second, unless something changes.
 
-        Until the cluster has registered this node, its knowledge of the others may be outdated.
+        Until the cluster has registered this node, its knowledge of the other nodes may be outdated.
         """
         now = asyncio.get_running_loop().time()
         if self._listed is None or now - self._listed[0] > LISTING:
@@ -448,14 +463,14 @@ class ReplicatedDirectory:
         return self._seeds.get(node_id) or self._log.get_address(node_id) or None
 
     def known_home(self, reference: AddressableReference) -> NodeId | None:
-        """See `Homes`."""
+        """Return the actor's node from the local replica, or None if the caller has to wait or ask the cluster."""
         placement = self.machine.actors.get(reference)
         if placement is None or (self._is_starting and self._is_me(placement.node_id)):
             return None
         return None if self._held and reference in self._held else placement.node_id
 
     def _next_home(self, reference: AddressableReference) -> NodeId | None:
-        """Return the node that an actor without a home would get; None if it has one, or must wait for one."""
+        """Return the node on which a new actor would be placed; None if the actor has a home, or must wait."""
         actors = self.machine.actors
         if not actors or reference in actors or reference in self._held or self.permit() is None or self._is_starting:
             return None
@@ -474,7 +489,7 @@ class ReplicatedDirectory:
         return self.known_home(addressable) or await self._carried(addressable) or await self._placing.ask(addressable)
 
     def awaited(self, addressable_type: str) -> str | None:
-        """Return what this node waits for before it knows where such actors live, or None."""
+        """Return why actors of this type cannot be placed at the moment, or None if nothing delays them."""
         if self._log.get_leader() is None:
             return "nobody leads the cluster"
         if not self._registration.is_known:
@@ -491,7 +506,7 @@ class ReplicatedDirectory:
 
     @property
     def _is_starting(self) -> bool:
-        """Whether this node waits for its first registration. The replica may know only its former life."""
+        """Whether this node waits for its first registration. The replica may know only its previous incarnation."""
         return not self._registration.has_begun.is_set() and self._registration.info is not None and bool(self._tasks)
 
     def _is_me(self, node_id: NodeId) -> bool:
@@ -539,7 +554,10 @@ class ReplicatedDirectory:
         raise AddressableNotFound(str(reference))
 
     async def _carried(self, reference: AddressableReference) -> NodeId | None:
-        """Return the actor's home after a shared entry. If it has none, a command of its own learns why."""
+        """Try to place the actor through a log entry that it shares with other work, and return its home.
+
+        Return None if the actor still has no home. The caller then sends a separate command, whose reply says why.
+        """
         if self.carry is None or (home := self._next_home(reference)) is None:
             return None
         try:
@@ -549,7 +567,10 @@ class ReplicatedDirectory:
         return self.known_home(reference) if entry is None or await self._is_applied(entry, reference) else None
 
     async def _is_applied(self, entry: asyncio.Future[Any], reference: AddressableReference) -> bool:
-        """Wait for a shared entry about an actor. Return False if it has failed; raise OrbitError if it is late."""
+        """Wait for the shared log entry that places or releases an actor.
+
+        Return False if the entry has failed. Raise PlacementUnavailable if it takes too long.
+        """
         self._deadlines.add(entry, entry.get_loop().time() + self._request_timeout)
         try:
             await entry
@@ -562,7 +583,10 @@ class ReplicatedDirectory:
         return True
 
     async def _await_hosts(self, addressable_type: str) -> list[NodeId]:
-        """Return the hosts of a type. Return none only when that is certain."""
+        """Wait for nodes that host the actor type, and return them.
+
+        The list is empty only if there certainly are none.
+        """
         await self._log.read(self._request_timeout)
         while not (hosts := self.hosts_of(addressable_type)) and self.awaited(addressable_type) is not None:
             with contextlib.suppress(builtins.TimeoutError):
@@ -581,11 +605,11 @@ class ReplicatedDirectory:
             news.set()
 
     async def next_change(self) -> None:
-        """See `Directory`."""
+        """Wait until a member joins, leaves or changes."""
         await self._news.wait()
 
     def watch(self, *, max_waiting: int = 1_024) -> Watch:
-        """Follow the changes of the directory, see `Watch`; each has been applied on this node."""
+        """Return an async iterator over the directory's changes, as this node applies them. See `Watch`."""
         return Watch(self.machine, max_waiting=max_waiting)
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
@@ -614,7 +638,10 @@ class ReplicatedDirectory:
             return reply
 
     async def _measure_time(self) -> None:
-        """Advance the cluster's clock while this node leads, unless heartbeats decide about all nodes."""
+        """Advance the cluster's clock while this node leads.
+
+        Skip that while heartbeats alone govern all nodes' leases.
+        """
         loop = asyncio.get_running_loop()
         measured: tuple[int, float] | None = None  # the term, and the time of its last tick
         while True:
@@ -645,7 +672,10 @@ def _unavailable(reference: AddressableReference, reason: object) -> PlacementUn
 
 
 def withholding(info: NodeInfo, types: Sequence[str]) -> NodeInfo:
-    """Return the description of a node that cannot run these types yet. Calls wait for it if no other node can."""
+    """Return a node's description in which these actor types are listed as not ready instead of as hosted.
+
+    Calls of such actors wait for the node if no other node hosts their type.
+    """
     capabilities = info.capabilities
     hosted = tuple(name for name in capabilities.addressable_types if name not in types)
     tags = {**capabilities.tags, _WITHHELD_TAG: json.dumps([*_withheld_by(info), *types])}

@@ -63,7 +63,12 @@ _PIECE = 1_000
 
 @dataclass(frozen=True, slots=True)
 class NodeRecord:
-    """A registered node. expires_ms: when its lease ends, by the cluster's clock."""
+    """The directory's record of a registered node.
+
+    Attributes:
+        register: the node's latest `Register` command.
+        expires_ms: when the node's lease ends, by the cluster's clock.
+    """
 
     register: Register
     expires_ms: int
@@ -79,10 +84,14 @@ class NodeRecord:
 
 @dataclass(frozen=True, slots=True)
 class NodeChange:
-    """A node joined, changed, or left (None); a renewal is no change. index: the log entry's index.
+    """Reports that a node has joined, changed or left. A renewal of its lease is no change.
 
-    It implies that all actors are gone from a node that left, stopped or restarted, and from any node the actors of
-    types that it no longer hosts.
+    A node that has left, stopped or restarted has lost all its actors, and any node has lost the actors of the types
+    that it no longer hosts. No `PlacementChange` reports these actors.
+
+    Attributes:
+        index: the index of the log entry that made the change.
+        record: the node's new record; None if the node has left.
     """
 
     index: int
@@ -92,7 +101,7 @@ class NodeChange:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class PlacementChange:
-    """An actor got a home, or lost it (None)."""
+    """Reports that an actor has got a home, or has lost it. Then `placement` is None."""
 
     index: int
     reference: AddressableReference
@@ -109,7 +118,10 @@ class NodeFull:
 
 @dataclass(frozen=True, slots=True)
 class Resync:
-    """Changes up to index are not reported one by one: read the whole directory."""
+    """Reports that the changes up to the log's `index` were skipped.
+
+    The listener must read the whole directory again.
+    """
 
     index: int
 
@@ -118,14 +130,23 @@ Change: TypeAlias = NodeChange | NodeFull | PlacementChange | Resync
 
 
 class DirectoryMachine:
-    """The StateMachine of the directory. index: the last applied command's index. now_ms: the cluster's clock."""
+    """The Raft state machine that holds the registered nodes and the homes of the actors.
+
+    Args:
+        max_nodes: the most nodes that may register. It must be the same on all nodes.
+        max_actors: the most actors that may have a home. It must be the same on all nodes.
+
+    Attributes:
+        index: the log index of the last applied command.
+        now_ms: the cluster's clock.
+    """
 
     #: Live views of the registered nodes, and of the actors that have a home.
     nodes: Mapping[NodeId, NodeRecord]
     actors: Mapping[AddressableReference, ActorPlacement]
 
     def __init__(self, *, max_nodes: int = MAX_NODES, max_actors: int = MAX_ACTORS) -> None:
-        """max_nodes, max_actors: must be the same on all nodes."""
+        """Create an empty directory."""
         self._max_nodes = max_nodes
         self._max_actors = max_actors
         self._listeners: list[Callable[[Change], None]] = []
@@ -141,7 +162,7 @@ class DirectoryMachine:
         self._on_node: dict[NodeId, set[AddressableReference]] = {}
         self._hosts: dict[str, tuple[NodeId, ...]] = {}
 
-    # ------------------------------------------------------------ what is asked
+    # ------------------------------------------------------------ queries
 
     def age_of(self, record: NodeRecord) -> int:
         """Return the milliseconds since the node registered or renewed its lease, by the cluster's clock."""
@@ -161,7 +182,7 @@ class DirectoryMachine:
         for listener in tuple(self._listeners):
             listener(change)
 
-    # ------------------------------------------------------------ what is told
+    # ------------------------------------------------------------ commands
 
     def apply(self, index: int, data: bytes) -> bytes:
         """Apply a command, and return the reply. Never raises."""
@@ -183,7 +204,14 @@ class DirectoryMachine:
         return encode_reply(reply)
 
     def _apply_carried(self, index: int, releases: Sequence[str], homes: Sequence[str]) -> None:
-        """Apply each `Release` and `Place` in an entry of the machine "actors". The releases make room first."""
+        """Apply the releases and placements that share a log entry with the commits of actors.
+
+        The releases come first, so that they make room.
+
+        Args:
+            releases: actor, node and epoch of each `Release`, in one flat list.
+            homes: actor and node of each `Place`, in one flat list.
+        """
         self.index = index
         texts = iter(releases)
         for actor in texts:
@@ -193,7 +221,11 @@ class DirectoryMachine:
             self._place(actor_from_text(actor), NodeId.parse(next(texts)))
 
     def _begin_anew(self, index: int) -> None:
-        """Forget the nodes and homes of the cluster whose log was restored. index: of the entry that says so."""
+        """Forget all nodes and homes, because the log was restored for a new cluster.
+
+        Args:
+            index: the index of the log entry that records the restore.
+        """
         self.index, self._is_restored = index, True
         for node_id in list(self._nodes):
             self._forget(node_id)
@@ -280,7 +312,7 @@ class DirectoryMachine:
         return placement
 
     def _release(self, reference: AddressableReference, node_id: NodeId, epoch: int) -> bool:
-        """Forget a home, and return whether the actor had it."""
+        """Remove the actor's placement if it has this node and epoch. Return whether it had."""
         home = self._actors.get(reference)
         if home is None or (home.node_id, home.epoch) != (node_id, epoch):
             return False
@@ -341,7 +373,7 @@ class DirectoryMachine:
 
 
 def _written(actors: Mapping[AddressableReference, ActorPlacement], rest: Mapping[str, object]) -> Iterator[bytes]:
-    """Yield one JSON object with the actors first, `_PIECE` of them at a time."""
+    """Yield a snapshot's JSON object in pieces: first the actors, `_PIECE` at a time, and then the fields of `rest`."""
     references = sorted(actors)
     yield b'{"actors":['
     for start in range(0, len(references), _PIECE):
@@ -354,7 +386,10 @@ def _written(actors: Mapping[AddressableReference, ActorPlacement], rest: Mappin
 
 
 def _slack(lease_ms: int) -> int:
-    """Return how far such a lease outlasts its stated end, in milliseconds. No tick adds more while it lasts."""
+    """Return the milliseconds that the directory adds to a lease of this length, since its clock may be a tick behind.
+
+    While the lease lasts, no tick advances the clock by more than that.
+    """
     return min(LONGEST_TICK_MS, lease_ms // 4)
 
 

@@ -1,12 +1,14 @@
-"""A node's registration in the replicated directory, and its lease.
+"""Keeps a node registered in the replicated directory, and tracks its lease.
 
-The node may act in its actors' names while both its leases last: a short one on heartbeats, if it has registered one
-(see `_leases`), and the one in the log, for which it re-registers periodically. It measures them with its own clock,
-and ends them earlier than the cluster does. A node that lost its lease begins a new life, like a restarted one: its
-actors get a home with a new epoch, here or elsewhere, so their two lives cannot be confused.
+The node may run its actors while both its leases last: a short lease on heartbeats, if it has registered one (see
+`_leases`), and the lease in the log, which it renews with periodic `Register` entries. It measures both with its own
+clock, and ends them earlier than the cluster does. A node that has lost its lease begins a new registration with a
+higher `incarnation`, as a restarted node does. Its actors get a home with a new epoch, here or elsewhere, so their old
+and new activations cannot be confused.
 
-A registration takes effect on the other members even while this one applies nothing. So a node asks for a lease only
-once it has applied all that the cluster has committed: one that copies the state or replays the log gets no actors.
+A `Register` entry takes effect on the other members even while this node applies nothing. So a node asks for a lease
+only once it has applied all that the cluster has committed. A node that copies the state or replays the log gets no
+actors.
 """
 
 from __future__ import annotations
@@ -54,11 +56,18 @@ class Ask(Protocol):
 
 
 class Registration:
-    """The registration of one node. Durations are as in `ReplicatedDirectory`.
+    """Registers one node in the replicated directory, and renews its lease.
 
-    info: describes the node; None for one that only asks and never registers. incarnation: number of this life of the
-    node, larger than all before. on_lease_lost: see `ReplicatedDirectory`. read: `ReplicatedLog.read`; None if the
-    machine is never behind.
+    The durations mean the same as in `ReplicatedDirectory`.
+
+    Args:
+        info: describes the node; None for a node that only reads the directory and never registers.
+        incarnation: the number of the node's first registration in this process, larger than all before.
+        read: waits until the local replica has all committed entries (`ReplicatedLog.read`); None if the replica is
+            never behind.
+
+    Attributes:
+        on_lease_lost: called when the node must stop its actors, with the seconds that are left for that.
     """
 
     def __init__(
@@ -86,7 +95,7 @@ class Registration:
         self.is_catching_up = False
         #: Why the last attempt failed; None when it did not.
         self.problem: OrbitError | None = None
-        #: The support of this life, and the seconds for which it counts; inf: the node does not depend on it.
+        #: The witnesses' support for this registration, and the seconds for which it counts (inf if none is needed).
         self.support = Support()
         self.length = math.inf
         #: The latest time until which shards were told that they may run actors.
@@ -97,7 +106,7 @@ class Registration:
         self._grace = grace
         self._ask = ask
         self._read = read
-        self._asked_incarnation: int | None = None  # the incarnation of the latest registration that was sent
+        self._asked_incarnation: int | None = None  # of the latest `Register` entry that was sent
         self._machine = machine
         self._revision = 0
         self._lease_duration = lease_duration
@@ -110,7 +119,7 @@ class Registration:
     # ------------------------------------------------------------ saying what this node is
 
     async def set(self, info: NodeInfo) -> None:
-        """Register a new description of the node. If that raises, as `register` does, it is retried later."""
+        """Register a new description of the node. If that raises, it is retried in the background."""
         self._take(info)
         try:
             await self._register()
@@ -118,7 +127,7 @@ class Registration:
             self._renew.set()
 
     def announce(self, info: NodeInfo) -> None:
-        """Do the same as `set` without waiting for the cluster."""
+        """Register a new description of the node in the background, without waiting for the cluster."""
         self._take(info)
         self._renew.set()
 
@@ -156,7 +165,7 @@ class Registration:
                     await self._renew.wait()
 
     async def _register(self) -> None:
-        """Register the node once."""
+        """Send one `Register` entry to the cluster, and start, extend or end the lease as the reply says."""
         async with self._registering:
             info = self.info
             if info is None:
@@ -208,10 +217,13 @@ class Registration:
         self.has_caught_up = True
 
     async def withdraw(self, info: NodeInfo) -> Register:
-        """End this life. Return an entry that frees its actors and those of all earlier lives, once none of them runs.
+        """End the current registration, and wait until none of its actors runs.
 
         Args:
-            info: the description for that entry, with the status STOPPED.
+            info: the node's description for the returned entry, with the status STOPPED.
+
+        Returns:
+            An entry that frees the actors of this registration and of all earlier registrations.
         """
         self.lease.lose()
         self._revise()
@@ -221,7 +233,10 @@ class Registration:
         return goodbye
 
     async def _await_support(self) -> None:
-        """Give a new life a moment to find support. Without it, the life begins with the long lease in the log."""
+        """Wait briefly until a majority of the voters answers the heartbeats of a new registration.
+
+        Without their support, the registration begins with the long lease in the log.
+        """
         if self._wanted < math.inf and not self._can_rely_on(self._wanted):
             self._is_supported.clear()
             try:
@@ -231,7 +246,7 @@ class Registration:
                 await self._ask(Tick(0, 0), timeout=self._request_timeout)  # it changes nothing, but needs an answer
 
     def _prepare(self, info: NodeInfo, now: float) -> Register:
-        """Return the next registration. It may take effect at any time, so count with whatever it shortens."""
+        """Return the next `Register` entry. It may commit at any time, so assume at once any lease that it shortens."""
         if (known := self._suspicion()) is not None:
             if known.info.status is NodeStatus.STOPPED and not self.has_lease:  # it expired before it had a lease
                 self._begin_registration()
@@ -250,7 +265,7 @@ class Registration:
             self._proposed = length
             self._revise()
         elif not self.has_lease:
-            self._revise()  # the log may have forgotten this life, and would take a late verdict on its last revision
+            self._revise()  # the log may have forgotten the node, and would accept a late verdict on its last revision
         self._logged_until = min(self._logged_until, now + usable(self._logged_length, self._grace))
         register = Register(
             with_length(info, length), self.incarnation, self._revision, int(self._logged_length * 1000)
@@ -259,7 +274,7 @@ class Registration:
         return register
 
     def _registered(self, asked: float) -> None:
-        """Start or extend the lease after the cluster has taken the latest registration."""
+        """Start or extend the lease after the cluster has accepted the `Register` entry that was sent at `asked`."""
         self._logged_until = asked + usable(self._logged_length, self._grace)
         is_unbroken = self._supported_from <= asked and self._supported_until > asyncio.get_running_loop().time()
         if self.length == math.inf or is_unbroken:
@@ -274,25 +289,28 @@ class Registration:
         return min(self._lease_duration * factor, LONGEST_LEASE_MS / 1000)
 
     def _suspicion(self) -> Register | None:
-        """Return the leader's suspicion or expiry of this life, if that is the node's latest entry."""
+        """Return the node's latest entry if the leader wrote it to suspect or expire this registration; else None."""
         record = None if self.info is None else self._machine.nodes.get(self.info.id)
         is_ours = record is not None and record.incarnation == self.incarnation and is_suspected(record.register)
         return record.register if record is not None and is_ours else None
 
     def _follow_up(self, node_id: NodeId) -> None:
-        """Exceed the registered incarnation: it came from a clock, which may have been set back since."""
+        """Raise this node's incarnation above the one in the directory.
+
+        Incarnations come from a clock, which may have been set back since the node's last start.
+        """
         if (record := self._machine.nodes.get(node_id)) is not None:
             self.incarnation = max(self.incarnation, record.incarnation + 1)
 
     @property
     def is_current(self) -> bool:
-        """Whether this replica of the directory has the node's current life, and so everything before it."""
+        """Whether the local replica has this node's current registration, and so all earlier entries."""
         record = None if self.info is None else self._machine.nodes.get(self.info.id)
         return record is not None and record.incarnation == self.incarnation
 
     @property
     def is_known(self) -> bool:
-        """Whether this replica has the node's latest description; always True for a node that only asks."""
+        """Whether the local replica has this node's latest description; always True for a node that never registers."""
         if self.info is None or self.failure is not None:
             return True
         return self.is_current and self._machine.nodes[self.info.id].register.revision >= self._revision
@@ -300,19 +318,32 @@ class Registration:
     # ------------------------------------------------------------ the lease
 
     def want(self, length: float) -> None:
-        """Register a lease on heartbeats of so many seconds, once it has support; inf: none."""
+        """Ask for a heartbeat lease of `length` seconds, or for none with inf.
+
+        A shorter lease is registered only once the voters' answers to heartbeats are fresh enough for it.
+        """
         self._wanted = length
         is_due = length > self._proposed or (length < self._proposed and self._can_rely_on(length))
         if is_due and self.info is not None and self.info.status is not NodeStatus.STOPPED:
             self._renew.set()
 
     def _can_rely_on(self, length: float) -> bool:
-        """Return whether the support is fresh enough for a lease of this length, and no promise outlasts that."""
+        """Return whether the node can switch to a heartbeat lease of this length.
+
+        A majority must have answered its heartbeats recently enough, and no time that it has promised to its shards may
+        lie beyond that lease.
+        """
         now, seconds = asyncio.get_running_loop().time(), usable(length, self._grace)
         return now - self.support.since < seconds / 2 and self.promised <= now + seconds
 
     def take_support(self, support: Support, witness: NodeId, asked: float, answer: Answer) -> bool:
-        """Count a witness's answer to a life that had this `support`. Return whether the lease has advanced."""
+        """Count a voter's answer to a heartbeat. Return whether the lease has advanced.
+
+        Args:
+            support: the value of `self.support` when the heartbeat was sent. Answers for an earlier registration are
+                ignored.
+            asked: the loop time at which the heartbeat was sent.
+        """
         now, until = asyncio.get_running_loop().time(), self._supported_until
         if support is not self.support or not support.take(witness, asked, answer):
             return False
@@ -336,7 +367,7 @@ class Registration:
         self._renew.set()
 
     def _lease_lost(self, left: float) -> None:
-        """Stop acting in the actors' names, and register a new life once that has certainly ended."""
+        """Report the lost lease so that the actors stop, and register anew once they have certainly stopped."""
         if self.info is None:
             return
         left = 0.0 if self.failure else left
@@ -352,11 +383,11 @@ class Registration:
 
     @property
     def has_lease(self) -> bool:
-        """Whether the cluster certainly trusts this node now."""
+        """Whether this node has a valid lease now, and so may run actors."""
         return self.lease.permit() is not None
 
     def follow(self, change: Change) -> None:
-        """Handle a change of the directory's machine."""
+        """React to a change of the directory: invalidate `permit` if actors may have left, and answer a suspicion."""
         match change:
             case NodeChange(node_id=node_id) if self.info is None or node_id != self.info.id:
                 return
