@@ -1,4 +1,4 @@
-"""Etcd: the client."""
+"""`Etcd`, the client through which a program reads, writes, locks and watches keys in etcd."""
 
 from __future__ import annotations
 
@@ -34,13 +34,15 @@ __all__ = ["Etcd"]
 class Etcd:
     """A client of one etcd cluster. Use it as `async with Etcd(url) as etcd`, or `close` it in the end.
 
-    url: `etcd://a:2379,b:2379`, or `etcds://` for TLS; None = ETCD_ENDPOINTS, else this machine.
-    user, password: replace those of the URL and the environment.
-    ssl: a context of your own; it turns TLS on for all endpoints.
-    timeout: seconds for a call with all its attempts, unless the call names its own.
-
     The first call connects. Every call raises OrbitError, whose `executed` says whether a write may have taken effect.
     The client never repeats such a write.
+
+    Args:
+        url: `etcd://a:2379,b:2379`, or `etcds://` for TLS. None means ETCD_ENDPOINTS, or else this machine.
+        user: replaces the user of the URL and the environment.
+        password: replaces the password of the URL and the environment.
+        ssl: a context of your own. It turns TLS on for all endpoints.
+        timeout: seconds for a call with all its attempts, unless the call names its own timeout.
     """
 
     def __init__(
@@ -75,8 +77,9 @@ class Etcd:
     ) -> KeyValue | None:
         """Return a key with its value, or None if it does not exist. The read is linearizable.
 
-        revision: read the past; raises Compacted if etcd no longer has it.
-        stale: let the member answer from its own copy, which works without a quorum and may be out of date.
+        Args:
+            revision: read the key as it was at this revision. Raises Compacted if etcd no longer has that revision.
+            stale: let the member answer from its own copy, which works without a quorum and may be out of date.
         """
         request = pb.RangeRequest(to_bytes(key), revision=revision, serializable=stale)
         response = await self._failover.call(methods.RANGE, request, timeout, needs_leader=not stale)
@@ -96,10 +99,14 @@ class Etcd:
     ) -> Snapshot:
         """Return the keys that begin with `prefix`, sorted, and all as they were at one revision.
 
-        after, limit: only keys greater than this one, and at most so many; 0 = all.
-        changed_since: only keys that were last changed at this revision or later.
-        keys_only: leave the values empty. revision, stale: see `get`.
-        timeout: for each of the requests that a large range takes.
+        Args:
+            after: return only keys greater than this key.
+            limit: the most keys to return; 0 for all.
+            changed_since: return only keys that were last changed at this revision or later.
+            keys_only: leave the values empty.
+            revision: read the keys as they were at this revision. Raises Compacted if etcd no longer has that revision.
+            stale: let the member answer from its own copy, which works without a quorum and may be out of date.
+            timeout: seconds for each of the requests that a large range takes.
         """
         if limit < 0:
             raise ValueError(f"limit={limit}: must not be negative")
@@ -123,7 +130,8 @@ class Etcd:
     ) -> int:
         """Set a key, and return the new revision.
 
-        lease: a `Lease` or its id, with which the key expires. Raises LeaseExpired if it has ended.
+        Args:
+            lease: a `Lease` or its id, with which the key expires. Raises LeaseExpired if the lease has ended.
         """
         request = pb.PutRequest(to_bytes(key), to_bytes(value), int(lease))
         return await self._failover.call(methods.PUT, request, timeout)
@@ -140,7 +148,8 @@ class Etcd:
     ) -> KeyValue:
         """Replace a value by `change(value)` atomically, and return the key as it is then. The key keeps its lease.
 
-        change: gets None for a missing key. It runs again if another client writes the key meanwhile.
+        Args:
+            change: gets None for a missing key. It runs again if another client writes the key meanwhile.
         """
         timeout = limit_of(timeout)
         with deadline_scope(Deadline.after(self._failover.timeout if timeout is None else timeout)):
@@ -199,9 +208,12 @@ class Etcd:
     async def lock(self, name: str, *, ttl: Duration = 10.0) -> AsyncIterator[Lock]:
         """Wait for a lock, and hold it for an `async with` block. Contenders get it in the order in which they came.
 
-        name: the lock uses the keys below `NAME/`. Keep other keys and locks out of there.
-        ttl: seconds after which the lock of a dead holder passes on. A block whose lease is lost ends as in `lease`.
-        A process that stalls notices that too late, so guard its writes by `Lock.is_held` or `Lock.revision`.
+        If the lock's lease is lost, the block is cancelled and raises LeaseExpired. A process that stalls notices that
+        too late, so guard its writes by `Lock.is_held` or `Lock.revision`.
+
+        Args:
+            name: the lock uses the keys below `NAME/`. Keep other keys and locks out of there.
+            ttl: seconds after which the lock of a dead holder goes to the next contender.
         """
         ttl = seconds_of(ttl, "ttl")
         async with self.lease(ttl) as lease:
@@ -220,9 +232,11 @@ class Etcd:
     ) -> Watch:
         """Return a watch of a key, or of all keys that begin with it, for `async with`.
 
-        start_revision: the first revision to report; 0 = all changes after the block is entered.
-        previous: have etcd fill in `Event.previous`.
-        resume: False = raise OrbitError when the stream breaks or stalls. The next read resumes it.
+        Args:
+            start_revision: the first revision to report. With 0, all changes after the block is entered are reported.
+            previous: have etcd fill in `Event.previous`.
+            resume: with False, a read raises OrbitError when the stream breaks or stalls. The next read resumes the
+                stream.
         """
         if start_revision < 0:
             raise ValueError(f"start_revision={start_revision}: must not be negative")
@@ -278,7 +292,7 @@ class Etcd:
 
     @property
     def endpoint(self) -> str:
-        """The member that gets the next call."""
+        """The URL of the etcd member that gets the next call."""
         return self._failover.current.endpoint.url
 
     async def close(self) -> None:

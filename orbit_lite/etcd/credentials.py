@@ -1,4 +1,4 @@
-"""What the client shows to etcd: certificates from files, and the token of its user."""
+"""How the client authenticates to etcd: with certificates from files, and with the token of its user."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class CertificateFiles(FixedCredentials):
 
 
 class Login:
-    """The token of one user, which all calls share."""
+    """Gets and renews the auth token of one etcd user, which all calls share."""
 
     def __init__(self, config: EtcdConfig) -> None:
         self._config = config
@@ -83,7 +83,7 @@ class Login:
         return bool(self._config.user)
 
     async def renew(self, channel: PooledChannel, timeout: float) -> None:
-        """Get a new token if it is due. Concurrent calls share one, since etcd takes long to check a password."""
+        """Get a new token if it is due. Concurrent calls share one login, since etcd takes long to check a password."""
         if self._loop is not asyncio.get_running_loop():
             self._loop = asyncio.get_running_loop()
             self._lock = asyncio.Lock()
@@ -132,7 +132,7 @@ class Login:
 
 
 def lifetime(token: str, now: float) -> float:
-    """Return the seconds for which a new token can be expected to work. now: Unix time.
+    """Return the seconds from the Unix time `now` for which a new token can be expected to work.
 
     Only a JWT says when it expires. A wrong guess costs one refused call, which the client repeats with a new token.
     """

@@ -1,7 +1,7 @@
-"""How far a watch has come. Without I/O: etcd's responses in, events of whole revisions out.
+"""Tracks how far a watch has come, so that it can resume without losing or repeating events. No I/O.
 
-A watch can only resume at the start of a revision, but etcd may cut a large response anywhere. So the cursor holds back
-the last revision of a fragment until it is complete, and forgets it if the stream breaks.
+A watch can only resume at the start of a revision, but etcd may cut a large response anywhere. So the cursor buffers
+the last revision of a fragment until that revision is complete, and drops it if the stream breaks.
 """
 
 from __future__ import annotations
@@ -33,7 +33,11 @@ def has_watch_fixes(version: str) -> bool:
 
 
 class Cursor:
-    """revision: all events up to this one were returned; None = begin where etcd is when it creates the watch."""
+    """Turns etcd's watch responses into the events of whole revisions, and remembers the last revision.
+
+    Args:
+        revision: all events up to this revision were returned. None begins where etcd is when it creates the watch.
+    """
 
     def __init__(self, revision: int | None) -> None:
         self.revision = revision
@@ -41,7 +45,10 @@ class Cursor:
         self._held_bytes = 0
 
     def receive(self, response: pb.WatchResponse) -> list[Event]:
-        """Return the new events that this response completes. Raises Compacted, or why etcd ended the watch."""
+        """Return the new events that this response completes.
+
+        Raises Compacted, or another OrbitError with the reason for which etcd ended the watch.
+        """
         if response.compact_revision:
             raise Compacted(
                 f"the watch is at revision {self.revision}, and etcd has compacted its history up to "

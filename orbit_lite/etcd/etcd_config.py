@@ -31,11 +31,14 @@ _FILES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EtcdConfig:
-    """Where etcd is, and how to log in. `parse` makes one.
+    """Where etcd is, and how to log in. Create it with `parse`.
 
-    cacert, cert, key: PEM files: whom to trust (None = the system's authorities), and the client's own certificate.
-    password_file: where the password came from; each login reads it again.
-    prefix: the URL's path. The client does not apply it to keys; the directory on etcd keeps its keys there.
+    Attributes:
+        password_file: the file from which the password came. Each login reads it again.
+        cacert: a PEM file with the authorities to trust; None for the system's authorities.
+        cert: a PEM file with the client's certificate.
+        key: a PEM file with that certificate's key.
+        prefix: the URL's path. The client does not apply it to keys; the directory on etcd keeps its keys there.
     """
 
     endpoints: tuple[Endpoint, ...]

@@ -52,7 +52,11 @@ _LOOKUP = 1.0
 
 
 class Failover:
-    """The connections to the members of one etcd. timeout: seconds for a call that names none."""
+    """Sends calls to the members of one etcd cluster, and switches to the next member after a failure.
+
+    Args:
+        timeout: seconds for a call that names no timeout.
+    """
 
     def __init__(self, config: EtcdConfig, ssl: TlsLike | None, timeout: float) -> None:
         self.timeout = timeout
@@ -73,7 +77,7 @@ class Failover:
     def call(
         self, method: Method[R], request: object, timeout: Duration | None, *, needs_leader: bool = True
     ) -> Awaitable[R]:
-        """Return the response to a request. Raises as `run`."""
+        """Send a unary request, with retries on other members, and return the response. Raises OrbitError."""
 
         def attempt(channel: PooledChannel, limit: float) -> Awaitable[R]:
             metadata = self.login.metadata if needs_leader else self.login.leaderless
@@ -142,7 +146,7 @@ class Failover:
             log.debug("trying etcd at %s next: %s", self.current.endpoint, error)
 
     async def _look_up(self, timeout: float) -> None:
-        """Replace each name by its addresses."""
+        """Resolve the endpoints' host names, and treat each resulting address as a member to try."""
         self._departures = 0
         found = await asyncio.gather(*(self._addresses(channel.endpoint, timeout) for channel in self.channels))
         urls = [url for addresses in found for url in addresses]
@@ -171,7 +175,7 @@ class Failover:
         return urls or [endpoint.url]
 
     async def status(self, channel: PooledChannel, timeout: float, *, needs_leader: bool = False) -> pb.StatusResponse:
-        """Ask one member about itself, once."""
+        """Ask one member for its status, without retries."""
         metadata = self.login.metadata if needs_leader else self.login.leaderless
         return await channel.unary_unary(
             STATUS.path, pb.EmptyRequest(), STATUS.response, timeout=timeout, metadata=metadata

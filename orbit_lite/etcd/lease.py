@@ -28,10 +28,12 @@ log = logging.getLogger("orbit_lite.etcd")
 
 
 class Lease:
-    """A lease of etcd. `Etcd.lease` and `Etcd.grant` make one. Pass it to `put`, and the key expires with it.
+    """A lease of etcd, from `Etcd.lease` or `Etcd.grant`. Pass it to `put`, and the key expires with the lease.
 
-    id: etcd's number for it. ttl: seconds that it lives after each renewal; etcd may grant more than was asked for.
-    expires_at: until when it certainly lives unless it is revoked, by the clock of the event loop.
+    Attributes:
+        id: etcd's number for the lease.
+        ttl: seconds that the lease lasts after each renewal. etcd may grant more than was asked for.
+        expires_at: the event loop's time until which the lease certainly lasts, unless it is revoked.
     """
 
     def __init__(self, failover: Failover, granted: pb.LeaseResponse, sent: float) -> None:
@@ -140,7 +142,7 @@ async def hold(failover: Failover, ttl: float) -> AsyncIterator[Lease]:
 async def _timed(
     failover: Failover, method: Method[pb.LeaseResponse], request: object, timeout: Duration | None
 ) -> tuple[pb.LeaseResponse, float]:
-    """Return the response, and when the attempt that got it was sent."""
+    """Call a lease method of etcd. Return the response, and the loop time at which the successful attempt was sent."""
 
     async def attempt(channel: PooledChannel, limit: float) -> tuple[pb.LeaseResponse, float]:
         sent, metadata = asyncio.get_running_loop().time(), failover.login.metadata

@@ -26,9 +26,11 @@ _DESCENDING = _BY_CREATION = 2
 
 @dataclass(frozen=True, slots=True)
 class Lock:
-    """A lock that was acquired. `Etcd.lock` makes one.
+    """A lock that `Etcd.lock` has acquired.
 
-    revision: a fencing token, larger for each later holder. lease: keys that are put with it end with the lock.
+    Attributes:
+        revision: a fencing token, which is larger for each later holder.
+        lease: the lock's lease. Keys that are put with it are deleted when the lock ends.
     """
 
     key: str
@@ -42,7 +44,7 @@ class Lock:
 
 
 async def acquire(failover: Failover, name: str, lease: Lease) -> Lock:
-    """Wait for a lock. The end of the lease releases it."""
+    """Wait for the named lock, and return it. The lock is released when the lease ends."""
     key = f"{name}/{lease.id:x}"
     enqueue = Put(key, b"", lease=lease), Get(key)
     response = await failover.call(IDEMPOTENT_TXN, request_of((), enqueue, ()), None)

@@ -15,7 +15,7 @@ R = TypeVar("R")
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[R]):
-    """A method that answers one request with one response."""
+    """A unary gRPC method of etcd: its path, its response's class, and whether it is safe to run twice."""
 
     path: str
     response: type[R]
@@ -28,7 +28,7 @@ _HEADER = re.compile(rb"\x0a[\x08-\x7f]\x08%b\x10%b\x18(%b)\x20%b" % (_ID, _ID, 
 
 
 class Revision(int):
-    """The response to a put. It skips the header's two ids of 64 bits, which are slow to decode."""
+    """Decodes only the revision from etcd's response to a put. It skips the header's two 64-bit ids, which are slow."""
 
     @staticmethod
     def FromString(data: bytes) -> int:  # noqa: N802  # the name by which a channel decodes

@@ -22,7 +22,7 @@ PAGE = 2048
 
 
 async def read_range(failover: Failover, request: pb.RangeRequest, timeout: Duration | None) -> Snapshot:
-    """Read a range in pages, all at the revision of the first. timeout: seconds for each page."""
+    """Read a range of keys in pages, all at the revision of the first page. `timeout` applies to each page."""
     page, size = replace(request), PAGE
     keys: dict[str, KeyValue] = {}
     while True:
@@ -92,7 +92,7 @@ class Mirror(Snapshot):
         return Event(key, kv, self.revision, previous)
 
     async def _load(self) -> list[Event]:
-        """Replace the copy and its watch. Return the difference."""
+        """Read all keys again, and start a new watch. Return the differences from the old copy, as events."""
         await self._closing.aclose()
         new = await read_range(self._failover, pb.RangeRequest(*self._range), None)
         watch = Watch(self._failover, pb.WatchCreateRequest(*self._range), after=new.revision)

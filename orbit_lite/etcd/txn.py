@@ -53,10 +53,12 @@ class _Attribute(Generic[T]):  # noqa: PLW1641  # == makes a condition, so there
 
 @dataclass(frozen=True, slots=True)
 class Key:
-    """Makes conditions: compare an attribute by `==`, `!=`, `<` or `>`, as in `Key("a").version == 0`.
+    """Makes conditions for `Etcd.txn`: compare an attribute by `==`, `!=`, `<` or `>`, as in `Key("a").version == 0`.
 
-    prefix: the condition must hold for every key that begins so. All numbers of a missing key are 0, and every
-    condition on its value is false.
+    All numbers of a missing key are 0, and every condition on its value is false.
+
+    Attributes:
+        prefix: the condition must hold for every key that begins with `key`.
     """
 
     key: str | bytes
@@ -91,7 +93,11 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Sets a key in a transaction. Its result is the new revision. lease: a `Lease` or its id."""
+    """Sets a key in a transaction. Its result is the new revision.
+
+    Attributes:
+        lease: a `Lease` or its id, with which the key expires.
+    """
 
     key: str | bytes
     value: str | bytes = field(repr=False)
@@ -122,9 +128,12 @@ Operation = Put | Get | Delete
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """How a transaction ended; true if it `succeeded`, which means that all conditions held.
+    """The result of an etcd transaction. It is true if the transaction `succeeded`.
 
-    revision: etcd's revision after it. results: one for each operation that ran.
+    Attributes:
+        succeeded: whether all conditions held.
+        revision: etcd's revision after the transaction.
+        results: a result for each operation that ran.
     """
 
     succeeded: bool

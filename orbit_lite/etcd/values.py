@@ -19,10 +19,13 @@ _OPEN = b"\0"
 
 
 class KeyValue(NamedTuple):
-    """A key with its value.
+    """A key of etcd with its value.
 
-    create_revision, mod_revision: the revisions of etcd that created it and that last changed it.
-    version: number of puts since it was created. lease: id of the lease with which it expires, or 0.
+    Attributes:
+        create_revision: the revision of etcd that created the key.
+        mod_revision: the revision that last changed the key.
+        version: the number of puts since the key was created.
+        lease: the id of the lease with which the key expires, or 0.
     """
 
     key: str
@@ -41,8 +44,9 @@ class KeyValue(NamedTuple):
 class Event(NamedTuple):
     """A change of one key.
 
-    kv: the key after the change; None = it was deleted, or its lease expired.
-    previous: the key before the change, if it existed and the watch asked for it. A mirror always tells it.
+    Attributes:
+        kv: the key after the change; None if it was deleted, or its lease expired.
+        previous: the key before the change, if it existed and the watch asked for it. A mirror always fills this in.
     """
 
     key: str
@@ -78,7 +82,11 @@ class Snapshot(Mapping[str, KeyValue]):
 
 @dataclass(frozen=True, slots=True)
 class MemberStatus:
-    """What one endpoint says about itself. problems: why it cannot serve, such as no answer, no leader, or an alarm."""
+    """The status that one etcd endpoint reports.
+
+    Attributes:
+        problems: why the endpoint cannot serve, such as no answer, no leader, or an alarm.
+    """
 
     endpoint: str
     problems: tuple[str, ...] = ()
@@ -108,6 +116,6 @@ def key_range(key: str | bytes, *, prefix: bool) -> tuple[bytes, bytes]:
 
 
 def key_value(kv: pb.KeyValue) -> KeyValue:
-    """Convert etcd's message."""
+    """Convert etcd's protobuf message to a `KeyValue`, whose key is text."""
     key = kv.key.decode("utf-8", "surrogateescape")
     return KeyValue(key, kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease)

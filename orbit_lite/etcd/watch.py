@@ -1,4 +1,4 @@
-"""A watch that survives the loss of its member.
+"""Watches keys in etcd, and resumes on another member when the stream breaks.
 
 Each watch has a stream of its own, and reads it only when its user asks for events. So there is no task and no queue: a
 slow reader fills the stream's HTTP/2 window, etcd stops sending, and later catches up from its history.
@@ -47,7 +47,12 @@ class Watch:
     def __init__(
         self, failover: Failover, request: pb.WatchCreateRequest, *, after: int | None = None, resume: bool = True
     ) -> None:
-        """after: a revision that the caller has read from etcd; it replaces the request's `start_revision`."""
+        """Prepare the watch, without connecting.
+
+        Args:
+            after: a revision that the caller has read from etcd. Without a `start_revision` in the request, the watch
+                reports the changes after this revision.
+        """
         self._failover = failover
         self._request = request
         self._cursor = Cursor(request.start_revision - 1 if request.start_revision else after)
@@ -124,7 +129,10 @@ class Watch:
                 await stream.call.send_message(pb.WatchRequest(progress_request=pb.EmptyRequest()))
 
     async def _probe(self, channel: PooledChannel, timeout: float) -> bool:
-        """Return whether the member `has_watch_fixes`. Raises OrbitError if it does not answer."""
+        """Return whether the member's version is free of the bugs that lose events.
+
+        Raises OrbitError without an answer.
+        """
         try:
             return has_watch_fixes((await self._failover.status(channel, timeout)).version)
         except OrbitError as error:

@@ -1,4 +1,4 @@
-"""An actor as the text under which the records keep it and by which they sort it, such as `Account:s:alice`."""
+"""The text that names an actor in the store, such as `Account:s:alice`. The store also sorts actors by this text."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _REMEMBERED: Final = 2_048
 
 @lru_cache(_REMEMBERED)
 def actor_to_text(actor: AddressableReference) -> str:
-    """Return the actor's text form. Raises ParseError for a type whose name has a ':'."""
+    """Return the actor's name in the store, such as `Account:s:alice`. Raises ParseError if its type has a ':'."""
     name, key = actor.addressable_type, actor.key
     if ":" in name:
         raise ParseError(f"actor type {quote(name)!r}: must be a name without ':'")
@@ -28,14 +28,14 @@ def actor_to_text(actor: AddressableReference) -> str:
 
 
 def key_of(text: str) -> bytes:
-    """Return PostgreSQL's id for a text. A long one ends with a digest."""
+    """Return the bytes under which PostgreSQL stores a name. A long name is cut, and ends with its SHA-256 digest."""
     key = text.encode(errors="surrogatepass")
     return key if len(key) <= PLAIN else key[:PLAIN] + hashlib.sha256(key).digest()
 
 
 @lru_cache(_REMEMBERED)
 def actor_from_text(text: str) -> AddressableReference:
-    """Read what `actor_to_text` returned. Raises ParseError."""
+    """Parse an actor's name in the store, such as `Account:s:alice`. Raises ParseError."""
     name, _, rest = text.partition(":")
     kind, colon, value = rest.partition(":")
     key: Key | str | int

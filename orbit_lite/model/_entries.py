@@ -24,12 +24,19 @@ _MILLISECOND: Final = timedelta(milliseconds=1)
 
 
 def write_entry(entry: object, **options: Any) -> bytes:
-    """Return an entry's bytes. options: those of `json.dumps`; they are part of a machine's stored format."""
+    """Encode a dataclass as a log entry: a JSON list of its class's name and its fields.
+
+    Args:
+        options: passed to `json.dumps`. They are part of a state machine's stored format.
+    """
     return json.dumps([type(entry).__name__, *to_json(entry)], **options).encode()
 
 
 def read_entry(kinds: Mapping[str, type[_Entry]], data: bytes) -> _Entry:
-    """Return an entry of one of these classes, by their names. Raises ParseError, or one of UNREADABLE."""
+    """Decode a log entry into the dataclass that it names. `kinds` has the allowed classes by name.
+
+    Raises ParseError, or one of the errors in UNREADABLE.
+    """
     name, *values = parse_strictly(data)
     entry: _Entry = from_json(kinds[name], values)
     return entry
@@ -52,7 +59,10 @@ def to_json(value: Any) -> Any:
 
 
 def from_json(kind: Any, value: Any) -> Any:
-    """Parse a field of this type. Raises ParseError, or one of UNREADABLE."""
+    """Convert a JSON value back to a field of the type `kind`.
+
+    Raises ParseError, or one of the errors in UNREADABLE.
+    """
     if get_origin(kind) is UnionType and type(None) in get_args(kind) and len(get_args(kind)) == 2:
         return None if value is None else from_json(get_args(kind)[0], value)
     if get_origin(kind) is tuple:

@@ -1,7 +1,7 @@
-"""The version of a stored format. Readers check it first, so that they never take a newer format for damage.
+"""The versions of stored formats. Readers check the version first, so that they never take a newer format for damage.
 
 A newer version of an entry is written only once all members read it. A member with the setting `compatible_with` offers
-only the formats of that release, and so holds back all members.
+only the formats of that release, and so keeps all members from writing newer formats.
 """
 
 from __future__ import annotations
@@ -26,21 +26,27 @@ RELEASED: Mapping[str, Mapping[str, int]] = {
 
 #: The tag of a member that finds the receipts of steps. Release 0.2.0 would run such a step again.
 RECEIPTS_TAG = "orbit-lite.receipts"
-#: The version of the rows of steps, and the tag of a member that replays them. 3: the slots of calls in queues, and
-#: cleanup that is found by its structure, for which release 0.3.0 would pause a run; and the rows of failures and
-#: traces, which it would never delete. 4: delayed runs, which release 0.4.0 could start early. 5: steps that
-#: outlive their node's lease, which release 0.5.0 would begin again while they run; and the marks of running runs,
-#: which it would never fire.
+#: The version of the rows of steps, and the tag of a member that replays them. The versions have added:
+#: 3: the slots of calls in queues, and cleanup that is found by its structure, for which release 0.3.0 would pause a
+#:    run; and the rows of failures and traces, which it would never delete.
+#: 4: delayed runs, which release 0.4.0 could start early.
+#: 5: steps that outlive their node's lease, which release 0.5.0 would begin again while they run; and the dormant
+#:    recoveries of running runs, which it would never fire.
 STEPS_VERSION = 5
 STEPS_TAG = "orbit-lite.steps"
-#: The tag with the mark of a member's process; see `services.actors._marks`.
+#: The tag with a member's membership token, which calls to that member carry to show their cluster or process.
 MEMBERSHIP_TAG = "orbit-lite.mark"
-#: The metadata of a call with its receiver's mark.
+#: The metadata key under which a call carries its receiver's membership token.
 TO_METADATA = "orbit-to"
 
 
 def allowed_version(name: str, newest: int, release: str | None) -> int:
-    """Return the newest version of a format that a node may write. release: its `compatible_with`."""
+    """Return the newest version of the named format that a node may write.
+
+    Args:
+        newest: the newest version that this program knows.
+        release: the node's setting `compatible_with`.
+    """
     return newest if release is None else RELEASED[release].get(name, 1)
 
 
@@ -53,7 +59,7 @@ def past_release(what: str, release: str | None) -> ConfigurationError:
 
 
 def check_format(what: str, found: object, known: int, error: type[OrbitError] = ConfigurationError) -> None:
-    """Raise `error` if the version that was found is above the known one, and ValueError if it is no version."""
+    """Raise `error` if a stored format's version is newer than `known`, and ValueError if `found` is no version."""
     if type(found) is not int or found < 1:
         raise ValueError(f"{what} has no valid version")
     if found > known:

@@ -69,14 +69,14 @@ def outcome_problem(result: str) -> str:
 
 
 def schedule_problem(calls: int, size: int) -> str:
-    """Return why an actor cannot schedule so many calls with so many bytes of arguments at once, or an empty text."""
+    """Return a message if so many scheduled calls, or `size` bytes of their arguments, exceed a limit; else ""."""
     if calls > MOST_SCHEDULED:
         return _past(calls, MOST_SCHEDULED, "calls scheduled at once")
     return _past(size, LARGEST_SCHEDULED, "bytes of arguments in calls scheduled at once")
 
 
 def rows_problem(rows: int, size: int) -> str:
-    """Return why an actor cannot change so many rows with so many bytes at once, or an empty text."""
+    """Return a message if changing so many rows, with `size` bytes in all, exceeds a limit; else ""."""
     if rows > MOST_ROWS:
         return _past(rows, MOST_ROWS, "rows changed at once")
     return _past(size, LARGEST_ROWS, "bytes of rows changed at once") if size > LARGEST_ROWS else ""
@@ -111,7 +111,7 @@ def change_problem(change: Change) -> str:
 
 
 def rows_in(changes: Iterable[Change]) -> tuple[int, int]:
-    """Return how many rows changes write or delete, and the bytes of their keys and values."""
+    """Return how many rows the changes write or delete, and the total bytes of those rows' keys and values."""
     count = size = 0
     for change in changes:
         for space in change.spaces.values():
@@ -121,7 +121,7 @@ def rows_in(changes: Iterable[Change]) -> tuple[int, int]:
 
 
 def extent_of(change: Change) -> Extent:
-    """Measure a change, unless its participant has."""
+    """Return the counts and sizes of a change that the limits apply to. Reuse those that its sender has measured."""
     if change.carried:
         return change.carried.extent
     size = len(change.state or b"") if change.version != change.read else 0

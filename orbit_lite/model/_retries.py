@@ -1,6 +1,6 @@
-"""Decides whether a failed call of an actor is retried, and when. Pure: errors, times and random numbers in.
+"""Decides whether a failed call of an actor is retried, and when. No I/O: times and random numbers are arguments.
 
-Only the one who began a call retries it; a node that forwards it never does. A call that did not run is safe to retry.
+Only the original caller retries a call; a node that forwards it never does. A call that did not run is safe to retry.
 A call that may have run is retried only as an `Attempt` that says so, and while a durable actor remembers its answer.
 """
 
@@ -45,7 +45,7 @@ GIVEN_UP: Final = "it is not tried again by itself"
 
 
 class Caller(enum.Enum):
-    """Who retries a call."""
+    """The kind of caller that retries a call. Each kind has its own retry rules."""
 
     CLIENT = enum.auto()
     """Retries until the deadline, whatever is wrong with a node."""
@@ -58,7 +58,7 @@ class Caller(enum.Enum):
 
 @dataclass(slots=True)
 class Retries:
-    """The retries of one call."""
+    """Decides whether and when one failed call is retried, and keeps the state of its retries."""
 
     caller: Caller
     #: None: no retries that need a pause, and none of a call that may have run.
@@ -95,9 +95,12 @@ class Retries:
         return not isinstance(error, DeadlockError) and (is_patient or self.pauses < _NODE_RETRIES)
 
     def pause(self, error: OrbitError, now: float, draw: float) -> float | None:
-        """Return the seconds until a retry that `allow` has allowed; None: there is none. draw: random in 0..1.
+        """Return the seconds to wait before a retry that `allow` has allowed, or None to give up.
 
         A client needs no pause before it tries a node that it has not tried yet.
+
+        Args:
+            draw: a random number from 0 to 1, for jitter.
         """
         self.pauses += 1
         if (backoff := self.backoff) is None:
@@ -113,16 +116,16 @@ class Retries:
         return pause if now + pause < self.deadline else None
 
     def after(self, error: OrbitError, now: float, draw: float) -> float | None:
-        """Note a failed attempt, and return the seconds until the next one; None: there is none."""
+        """Record a failed attempt, and return the seconds until the next attempt, or None to give up."""
         return self.pause(error, now, draw) if self.allow(error, now) else None
 
     def final(self, error: OrbitError) -> OrbitError:
-        """Return the error with which the call fails: never one that says "did not run" if an attempt may have."""
+        """Return the error to raise when the retries end. It never says "did not run" if any attempt may have run."""
         return self.doubt if self.doubt is not None and error.executed is Executed.NO else error
 
 
 def is_given_up(error: OrbitError) -> bool:
-    """Return whether a node has refused a call for good, or one that the call has made, because it ends nodes.
+    """Return whether a node has permanently refused this call, or a nested call, because that call crashes nodes.
 
     Every release sends that only as a phrase in the message, so `GIVEN_UP` is part of the wire format.
     """
@@ -130,9 +133,13 @@ def is_given_up(error: OrbitError) -> bool:
 
 
 def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | None:
-    """Return the seconds until a scheduled call is tried again; None: it is parked until an operator retries it.
+    """Return the seconds until a failed scheduled call is retried, or None to park it until an operator retries it.
 
-    Its caller has committed and is gone, so every error is retried. attempts: how many have failed, in all rounds.
+    No caller waits for a scheduled call, so every kind of error is retried.
+
+    Args:
+        attempts: how many attempts have failed, including those before an operator's retry.
+        draw: a random number from 0 to 1, for jitter.
     """
     failures = attempts % SCHEDULED_ATTEMPTS
     if not failures or is_given_up(error):
@@ -141,5 +148,8 @@ def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | No
 
 
 def longest_scheduled_pause(attempts: int) -> float:
-    """Return the most seconds that a scheduled call waits after so many failures, also if it repeats."""
+    """Return the longest delay, in seconds, before a scheduled call is retried after so many failed attempts.
+
+    This also holds for a call that repeats.
+    """
     return _SCHEDULED.after(min(max(1, attempts), SCHEDULED_ATTEMPTS), 1.0)

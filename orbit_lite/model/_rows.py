@@ -1,10 +1,11 @@
-"""An actor's rows and index keys, and the questions that read them.
+"""An actor's rows and index keys, and the requests that read them from the store.
 
-An actor has named spaces, one for each collection. A space maps keys to values; both are bytes, and keys order as
+An actor has named *spaces*, one for each collection. A space maps keys to values; both are bytes, and keys order as
 bytes. An index maps keys to the saved actors of one type. The store never interprets a key or a value.
 
-Questions are plain values, so each layer between an actor and the store passes on all of them with one method. Every
-answer is a bounded page: it may be shorter than asked for, but it is never empty while `has_more` is true.
+Read requests (`Question`) are plain values, so each layer between an actor and the store forwards all kinds with one
+method. Every answer is a bounded page: it may be shorter than asked for, but it is never empty while `has_more` is
+true.
 """
 
 from __future__ import annotations
@@ -27,12 +28,12 @@ _UNIQUE, _NO_KEY, _RESERVED = 1, 2, 4
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """What the store knows about a space without reading its rows.
+    """The store's summary of one space, which is the set of rows of one of an actor's collections.
 
     Attributes:
-        count: how many rows it has. None if it has a floor: nobody counts the rows that a floor drops.
-        floor: it has no keys below this one.
-        header: a few bytes of the owner's, such as the end of a list.
+        count: the number of rows. None if the space has a floor, because nobody counts the rows that a floor drops.
+        floor: the space has no keys below this key.
+        header: a few bytes for the collection's own use, such as the end of a list.
     """
 
     count: int | None = 0
@@ -42,12 +43,14 @@ class Space:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class SpaceChange:
-    """What a change does to one space. Clearing and raising the floor cost the same for any number of rows.
+    """What a commit changes in one space, which is the set of rows of one of an actor's collections.
+
+    Clearing and raising the floor cost the same for any number of rows.
 
     Attributes:
         rows: values by key; None deletes the row.
         is_cleared: first drop all rows, the floor and the header.
-        floor: drop all keys below this one, also in `rows` and in later changes. Only clearing lowers a floor.
+        floor: drop all keys below this key, also in `rows` and in later changes. Only clearing lowers a floor.
         header: the new `Space.header`; None keeps it.
     """
 
@@ -66,14 +69,14 @@ def size_of(rows: Mapping[bytes, bytes | None]) -> int:
 
 
 class IndexKey(NamedTuple):
-    """An actor's place in an index of its type.
+    """An actor's key in one index of its type.
 
     Attributes:
-        name: the index. It must change when the meaning of its keys does.
-        key: None if the actor keeps the index and has no entry in it.
+        name: the index's name. It must change when the meaning of the keys does.
+        key: None if the actor maintains the index but has no entry in it.
         is_unique: if the actor gains this key, refuse the commit while another saved actor has the key or lacks the
-            index. A fill is never checked.
-        is_reserved: the actor may need this key later, beside its present one. It is checked like a unique key, and no
+            index. A change that only fills in the keys of a saved actor is never checked.
+        is_reserved: the actor may need this key later, beside its present key. It is checked like a unique key, and no
             other actor can gain it. Scans do not show it.
     """
 
@@ -84,7 +87,7 @@ class IndexKey(NamedTuple):
 
 
 def pack_index_keys(keys: Iterable[IndexKey]) -> bytes:
-    """Return index keys as the log and the tables have them. Most changes only compare and copy these bytes."""
+    """Encode index keys as the log and the tables store them. Most changes only compare and copy these bytes."""
     parts: list[bytes] = []
     for name, key, is_unique, is_reserved in keys:
         text, flags = name.encode(), _UNIQUE * is_unique + _NO_KEY * (key is None) + _RESERVED * is_reserved
@@ -134,7 +137,11 @@ class ScanRows:
 
 @dataclass(frozen=True, slots=True)
 class RowPage:
-    """Rows as of one version of their actor's record. count: `Space.count` at that version."""
+    """A page of an actor's rows, all read at one version of the actor's record.
+
+    Attributes:
+        count: the number of rows in the whole space at that version, or None if it is not counted.
+    """
 
     version: int
     count: int | None
@@ -168,9 +175,11 @@ class ScanActors:
     """Asks for the saved actors of a type, as an `ActorPage`, ordered by actor.
 
     Attributes:
-        lacking: if not empty, only the actors that lack one of these indexes. They are ready when there is none.
+        lacking: if not empty, ask only for the actors that lack one of these indexes. The indexes are ready when no
+            such actor is left.
         after: the actor with which the previous page ended.
-        with_records, with_keys: as in `ScanIndex`.
+        with_records: whether the page has each actor's epoch, version and state.
+        with_keys: whether the page has each actor's keys in all indexes.
     """
 
     actor_type: str
@@ -191,7 +200,11 @@ class GetActors:
 
 @dataclass(frozen=True, slots=True)
 class SavedActor:
-    """An actor that a scan has found. key: its key in the index, for `ScanIndex`. The rest is as saved."""
+    """An actor that a scan has found, with its saved record.
+
+    Attributes:
+        key: the actor's key in the scanned index. Only `ScanIndex` sets it.
+    """
 
     actor: AddressableReference
     key: bytes = b""
@@ -203,7 +216,11 @@ class SavedActor:
 
 @dataclass(frozen=True, slots=True)
 class ActorPage:
-    """Saved actors in the order of the scan. is_by_id: that orders actors by PostgreSQL's ids, not by their texts."""
+    """A page of saved actors, in the order of the scan.
+
+    Attributes:
+        is_by_id: whether the scan orders actors by their ids in PostgreSQL (`key_of`) instead of by their names.
+    """
 
     actors: Sequence[SavedActor]
     has_more: bool = False

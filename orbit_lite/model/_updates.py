@@ -1,4 +1,4 @@
-"""What subscribers ask for, and what they get."""
+"""The values of a subscription to an actor: the topic that a subscriber asks for, and the updates that it gets."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from orbit_lite.model.identifiers import AddressableReference
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """What a subscriber asks for: the result of a read-only method, or without a method the events.
+    """What a subscriber follows: the result of an actor's read-only method, or the actor's events if `method` is empty.
 
-    after: a cursor, "now", or empty for the oldest event that is kept.
+    Attributes:
+        after: where the events begin: a cursor, "now", or empty for the oldest event that is kept.
     """
 
     actor: AddressableReference
@@ -23,7 +24,10 @@ class Topic:
 
 
 class Kind(Enum):
-    """What an update carries. BEGIN carries nothing: a subscription to events stands."""
+    """The kind of an update to a subscriber.
+
+    BEGIN has no content: it confirms that a subscription to events is open.
+    """
 
     BEGIN = ""
     VALUE = "value"
@@ -33,7 +37,12 @@ class Kind(Enum):
 
 @dataclass(slots=True)
 class Update:
-    """One message, which all subscribers share. text: JSON. wire: its bytes, once one of them has needed those."""
+    """One message to the subscribers of an actor. All subscribers share the same object.
+
+    Attributes:
+        text: the value, event or draft, as JSON.
+        wire: the encoded message, cached when the first subscriber needs it.
+    """
 
     kind: Kind
     cursor: str = ""

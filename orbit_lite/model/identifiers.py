@@ -53,9 +53,10 @@ def _check_text(what: str, text: object) -> None:
 
 
 class _Hashed:
-    """Slots for cached hashes. They are not fields, because string hashes differ between processes.
+    """A base class with slots for cached hashes. They are not fields, because string hashes differ between processes.
 
-    Each call looks up its actor and its nodes many times. So `__hash__` is the slot `_hash`, with a built-in method.
+    Each actor call looks up its actor and its nodes in dicts many times. So the slot `_hash` holds a built-in method
+    that returns the hash, and serves as `__hash__`.
     """
 
     __slots__ = ("_checksum", "_hash", "_node_fields")
@@ -65,7 +66,10 @@ class _Hashed:
 
 
 def _hashed(cls: type[_Kind]) -> type[_Kind]:
-    """Complete a dataclass that is `_Hashed`. Its copies and pickles go through `__init__`, which fills the slot."""
+    """Class decorator that makes a `_Hashed` dataclass use its cached hash.
+
+    Copies and pickles of its instances go through `__init__`, which fills the cache.
+    """
     cls.__hash__ = vars(_Hashed)["_hash"]  # type: ignore[method-assign]
     cls.__setstate__ = lambda self, state: self.__init__(*state)  # type: ignore[attr-defined]
     return cls
@@ -330,7 +334,10 @@ class AddressableReference(_Hashed):
 
 @lru_cache(REMEMBERED_ACTORS)
 def _referred_once(addressable_type: str, key: str | int) -> AddressableReference:
-    """For speed: programs name an actor anew for each call, and dictionaries find the same object without `__eq__`."""
+    """Return a cached reference to an actor.
+
+    Programs name an actor anew for each call, and dicts find an identical object faster, without calling `__eq__`.
+    """
     return AddressableReference(addressable_type, StringKey(key) if isinstance(key, str) else Int64Key(key))
 
 
@@ -347,10 +354,11 @@ class NamespacedAddressableReference:
 
 @dataclass(frozen=True, slots=True, order=True)
 class TransactionId:
-    """A distributed transaction. Text form: `id@(namespace:key)`.
+    """Identifies a distributed transaction. Text form: `id@(namespace:key)`.
 
-    id: UUID v4 in hyphenated lower case (any non-empty text is accepted from peers).
-    created_at: aware UTC datetime in whole milliseconds, as precise as the wire.
+    Attributes:
+        id: a UUID v4 in hyphenated lower case. Any non-empty text is accepted from peers.
+        created_at: an aware UTC datetime in whole milliseconds, as precise as the wire.
     """
 
     id: str
@@ -372,7 +380,9 @@ class TransactionId:
     ) -> TransactionId:
         """Return an id for a coordinator's transaction.
 
-        id: None = a random one. created_at: None = now; it is truncated to milliseconds.
+        Args:
+            id: None draws a random id.
+            created_at: None means now. The time is truncated to milliseconds.
         """
         id = uuid.uuid4() if id is None else id
         created_at = datetime.now(UTC) if created_at is None else created_at
@@ -386,14 +396,19 @@ class TransactionId:
 
 
 class ActorCaches:
-    """Lets a process's caches of actors follow the number of active ones. generation: grows when they are emptied."""
+    """Empties the process's caches of actors' names and homes when most of the cached actors are no longer active.
+
+    Attributes:
+        generation: grows each time that the caches are emptied.
+        clears: a function for each cache, which empties it.
+    """
 
     def __init__(self) -> None:
         self.generation = self._deactivated = 0
         self.clears: list[Callable[[], None]] = [_referred_once.cache_clear]
 
     def note_deactivation(self, active: int) -> None:
-        """Empty the caches once they are mostly about actors that have left."""
+        """Count a deactivated actor, and empty the caches once such actors far outnumber the `active` ones."""
         self._deactivated += 1
         if self._deactivated > 1_000 + active:
             self.generation, self._deactivated = self.generation + 1, 0

@@ -46,9 +46,11 @@ class Role(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A name within a cluster, with at least one role.
+    """The identity in a certificate: a name within a cluster, with at least one role.
 
-    name: the node id as text for a node, else any text. cluster: the name of the cluster. Neither may be empty.
+    Attributes:
+        cluster: the name of the cluster; not empty.
+        name: the node id as text for a node, and any text for others; not empty.
     """
 
     cluster: str
@@ -69,14 +71,17 @@ class Identity:
 
     @classmethod
     def of_node(cls, cluster: str, node_id: NodeId, *roles: Role) -> Identity:
-        """Return the identity of a node. roles: its additional roles."""
+        """Return the identity of a node, with the role NODE and these further roles."""
         is_plain = node_id.namespace == DEFAULT_NAMESPACE and ":" not in node_id.key
         name = node_id.key if is_plain else f"{node_id.namespace}:{node_id.key}"
         return cls(cluster, name, frozenset({Role.NODE, *roles}))
 
     @classmethod
     def named(cls, cluster: str, name: str, roles: frozenset[Role]) -> Identity:
-        """Return the identity for a requested name. A node id has several spellings."""
+        """Return the identity with this name and these roles.
+
+        A node's name is normalized, since it has several spellings.
+        """
         return cls.of_node(cluster, NodeId.parse(name), *roles) if Role.NODE in roles else cls(cluster, name, roles)
 
     @property
@@ -86,12 +91,12 @@ class Identity:
 
     @property
     def _is_shared(self) -> bool:
-        """Whether this is the identity of any node, whatever its id."""
+        """Whether this is the wildcard identity that all nodes of a cluster without Raft share."""
         return self.name == ANY_NODE and self.roles == {Role.NODE}
 
     @property
     def uri(self) -> str:
-        """The text in the certificate."""
+        """The URI by which a certificate states this identity."""
         roles = "+".join(role.value for role in Role if role in self.roles)
         return f"{_SCHEME}{percent_encoded(self.cluster, safe='')}/{percent_encoded(self.name, safe='')}{_ROLES}{roles}"
 
@@ -115,10 +120,13 @@ class Identity:
 
     @classmethod
     def of_certificate(cls, certificate: Mapping[str, Any] | None) -> Identity | None:
-        """Return the identity in a verified certificate, or None if it has none, like those from other CAs.
+        """Return the identity in a verified certificate, or None if it has none, as in certificates from other CAs.
 
-        certificate: the result of `ssl.SSLSocket.getpeercert`. Raises ParseError if the identity is malformed, or not
-        the only one.
+        Args:
+            certificate: the result of `ssl.SSLSocket.getpeercert`.
+
+        Raises:
+            ParseError: the identity is malformed, or the certificate has several.
         """
         names = certificate.get("subjectAltName", ()) if certificate else ()
         uris = [value for kind, value in names if kind == "URI" and value.lower().startswith(_SCHEME)]

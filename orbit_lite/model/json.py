@@ -28,9 +28,9 @@ def parse_json(text: str | bytes, **options: Any) -> Any:
 
 
 def parse_strictly(text: str | bytes) -> Any:
-    """Read a value as serde_json does: no NaN, no number beyond a double, no text without a UTF-8 form.
+    """Parse JSON as strictly as serde_json does: no NaN, no number beyond a double, no text without a UTF-8 form.
 
-    text: bytes are UTF-8. Raises ValueError and RecursionError.
+    Bytes are read as UTF-8. Raises ValueError and RecursionError.
     """
     if not isinstance(text, str):
         text = text.decode()
@@ -68,7 +68,7 @@ def _refuse_value(value: object) -> NoReturn:
 
 
 def kind_of(value: Any) -> str:
-    """Return the name of a value's class for an error, with what to write instead if the value knows that."""
+    """Return the name of a value's class for an error message, plus the class's `_orbit_advice` if it has one."""
     cls = type(value)
     return f"{cls.__name__} ({value._orbit_advice})" if hasattr(cls, "_orbit_advice") else cls.__name__
 

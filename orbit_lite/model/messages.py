@@ -37,7 +37,7 @@ JsonText: TypeAlias = str | bytes
 
 #: The name on the wire of the call that prepares an actor for a two-phase commit. No method of a class has it.
 PREPARE: Final = "$prepare"
-#: Stands for a subscription to an actor's events where a method is named, as in the rules for callers.
+#: The method name that stands for a subscription to an actor's events, for example in the rules for callers.
 EVENTS_METHOD: Final = "$events"
 #: The name on the wire of the calls by which nodes drive the workflows of an actor.
 WORKFLOW: Final = "$workflow"
@@ -67,14 +67,14 @@ class Attempt(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Unicast:
-    """Addressed to one node; None in an answer to a peer that did not identify itself."""
+    """The target of a message for one node. `target` is None in an answer to a peer that did not identify itself."""
 
     target: NodeId | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class RoutedUnicast:
-    """Addressed to the last node of the path, through those before it."""
+    """The target of a message that travels through the nodes of `path` to the last of them."""
 
     path: tuple[NodeId, ...]
 
@@ -103,10 +103,12 @@ class InfoResponse:
 
 @dataclass(slots=True, unsafe_hash=True)  # a frozen one would take three times as long to create
 class InvocationRequest:
-    """Call `method` of an actor. Never mutated.
+    """A request to call a method of an actor. Never mutated.
 
-    arguments: a JSON array of raw values or `{"value", "type_name"}` objects. transaction: the call's transaction,
-    which makes the result a `Tentative`. call_id: identifies the call across attempts; empty: there is only one.
+    Attributes:
+        arguments: a JSON array of raw values, or of `{"value", "type_name"}` objects.
+        transaction: the transaction to which the call belongs. With it, the call's result is a `Tentative`.
+        call_id: identifies the call across its attempts; empty if there is only one attempt.
     """
 
     reference: AddressableReference
@@ -125,7 +127,7 @@ def is_internal(request: InvocationRequest) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class InvocationResponse:
-    """The method's result."""
+    """The answer to a successful invocation: the method's result, as JSON."""
 
     value: JsonText
 

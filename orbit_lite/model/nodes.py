@@ -28,10 +28,12 @@ def _check_aware(name: str, moment: datetime) -> None:
 
 @dataclass(frozen=True, slots=True)
 class NodeCapabilities:
-    """What a node hosts.
+    """The actors that a node can host, and the node's tags.
 
-    addressable_types: actor types in the order announced. max_addressables: the most actors at a time, 0..2**32-1, or
-    None when the node does not say. tags: any pairs of text.
+    Attributes:
+        addressable_types: the actor types, in the order announced.
+        max_addressables: the most actors at a time, 0..2**32-1, or None if the node does not say.
+        tags: any pairs of text.
     """
 
     addressable_types: tuple[str, ...] = ()
@@ -107,10 +109,12 @@ class NodeInfo:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeView:
-    """A member as another node sees it.
+    """A member of the cluster, as one node sees it.
 
-    reachable: whether it is thought to be up. last_seen: seconds since the last sign of life; 0 for the node itself and
-    when unknown. last_error: the last failure since then, or "".
+    Attributes:
+        reachable: whether the member is thought to be up.
+        last_seen: seconds since the member was last heard from; 0 for the node itself, and if unknown.
+        last_error: the last failure since then, or "".
     """
 
     node: NodeInfo

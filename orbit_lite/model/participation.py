@@ -11,17 +11,21 @@ from orbit_lite.model.records import Change
 __all__ = ["Held", "Resolution", "Tentative", "Trail", "TransactionContext", "TransactionView", "Wait"]
 
 
-#: Begins the id of a transaction whose methods must run once, such as that in which a workflow's step calls an actor.
-#: It does not yield to older transactions, but only in a cycle of its own kind.
+#: The prefix of the id of a transaction whose methods must run only once, such as the transaction in which a
+#: workflow's step calls an actor. Older transactions do not abort it; it gives way only in a cycle of its own kind.
 PROTECTED = "~step "
 
 
 @dataclass(slots=True)  # see `InvocationRequest`
 class TransactionContext:
-    """One attempt to run a transaction, as the calls of the attempt carry it.
+    """Identifies one attempt to run a transaction. Each call of the attempt carries it.
 
-    since: when the first attempt began, Unix time in milliseconds. id: the transaction's. begun: as in ChangeSet.
-    coordinator: the node through which all its calls go. number: distinguishes one coordinator's attempts.
+    Attributes:
+        since: when the transaction's first attempt began, as Unix time in milliseconds.
+        id: the transaction's id.
+        begun: the log index that the coordinator had applied when this attempt began.
+        coordinator: the node through which all the attempt's calls go.
+        number: distinguishes the attempts of one coordinator.
     """
 
     since: int
@@ -41,12 +45,15 @@ class TransactionContext:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Held:
-    """What an attempt holds at one actor.
+    """The lock and the uncommitted change that an attempt of a transaction has at one actor.
 
-    home: the node that has locked the actor. lock: the number of the attempt's locks there; a new one shows that the
-    locks were lost in between. change: the attempt's changes so far; None: the actor keeps no record. turn: counts the
-    attempt's calls there, because replies may overtake each other; 0: a call that failed, and so left the actor as it
-    was. flaw: why the transaction must not commit, even if its function catches the call's error.
+    Attributes:
+        home: the node that has locked the actor.
+        lock: identifies the attempt's locks on that node. A new number shows that the locks were lost in between.
+        change: the attempt's changes to the actor so far; None if the actor is not durable.
+        turn: counts the attempt's calls there, because replies may overtake each other. It is 0 for a call that failed,
+            and so left the actor as it was.
+        flaw: why the transaction must not commit, even if its function catches the call's error.
     """
 
     home: NodeId
@@ -57,7 +64,10 @@ class Held:
 
 
 class HeldOutside(Held):
-    """What an attempt holds at an actor of another cluster. Its `change` must not enter this cluster's log."""
+    """A transaction's lock and change at an actor of another cluster.
+
+    Its `change` must not enter this cluster's log.
+    """
 
     __slots__ = ()
 
@@ -72,7 +82,7 @@ def outside_problem(actor: AddressableReference, node_id: NodeId) -> str:
 
 
 class Tentative(str):
-    """The result of a call in a transaction, as JSON text, with what the transaction holds at the actor."""
+    """The JSON result of a call in a transaction. Its attribute `held` has the lock and the uncommitted change."""
 
     __slots__ = ("held",)
 
@@ -80,7 +90,7 @@ class Tentative(str):
 
     @classmethod
     def of(cls, text: str, held: Held) -> Tentative:
-        """Return the text with `held`."""
+        """Return the result `text` with the transaction's lock and uncommitted change attached."""
         tentative = cls(text)
         tentative.held = held
         return tentative
@@ -88,9 +98,12 @@ class Tentative(str):
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """A call that waits for an actor. since: Unix time. node_id, number: identify it uniquely.
+    """A call that waits for an actor, as the search for deadlocks sees it.
 
-    transaction: the one to which it belongs, or None.
+    Attributes:
+        since: when the call began to wait, as Unix time.
+        node_id: together with `number`, identifies the call.
+        transaction: the transaction to which the call belongs, or None.
     """
 
     actor: AddressableReference
@@ -102,7 +115,11 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class Trail:
-    """Calls that wait for each other, in order. goal: the actor where the search began; the cycle ends there."""
+    """The chain of waiting calls that a search for a deadlock has followed so far.
+
+    Attributes:
+        goal: the actor at which the search began. If the chain returns to this actor, it is a cycle.
+    """
 
     goal: AddressableReference
     waits: tuple[Wait, ...] = ()
@@ -113,7 +130,12 @@ class Trail:
 
 @dataclass(frozen=True, slots=True)
 class Resolution:
-    """An operator has decided how a transaction ends. id: the transaction's. at: Unix time in milliseconds."""
+    """An operator's decision to commit or abort a transaction.
+
+    Attributes:
+        id: the transaction's id.
+        at: when the operator decided, as Unix time in milliseconds.
+    """
 
     id: str
     is_commit: bool
@@ -126,9 +148,13 @@ class Resolution:
 class TransactionView:
     """A transaction as operators see it.
 
-    state: empty if only its coordinator knows. since: when it began, Unix time in milliseconds. actors: the known
-    participants. waiting: calls that wait for them. is_in_doubt: actors of this cluster wait for an external
-    coordinator's decision. resolution: what an operator has decided.
+    Attributes:
+        state: empty if only the coordinator knows the state.
+        since: when the transaction began, as Unix time in milliseconds.
+        actors: the known participants.
+        waiting: the number of calls that wait for these actors.
+        is_in_doubt: whether actors of this cluster wait for an external coordinator's decision.
+        resolution: the decision of an operator, if there is one.
     """
 
     id: str
@@ -149,7 +175,7 @@ class TransactionView:
 
     @property
     def is_open(self) -> bool:
-        """Whether it has not ended."""
+        """Whether the transaction has neither committed nor aborted."""
         return self.state not in ("committed", "aborted")
 
     def joined(self, other: TransactionView) -> TransactionView:

@@ -27,7 +27,7 @@ __all__ = [
 
 
 class ActorResolver(Protocol):
-    """Finds actors."""
+    """Finds the node on which an actor lives."""
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
         """Return the node where the actor lives; an actor without a home gets one. Raises AddressableNotFound."""
@@ -35,7 +35,7 @@ class ActorResolver(Protocol):
 
 
 class NodeResolver(ActorResolver, Protocol):
-    """Finds nodes and actors."""
+    """Finds the address of a node, and the node on which an actor lives."""
 
     async def resolve_node(self, node_id: NodeId) -> str:
         """Return the node's endpoint URL, such as `http://host:50051`. Raises NodeNotFound."""
@@ -46,7 +46,7 @@ class Homes(ActorResolver, Protocol):
     """Knows where each actor lives, and which actors this node may run."""
 
     def permit(self) -> int | None:
-        """Return a number that changes whenever an actor may have to leave this node; None: no actor may run now.
+        """Return a number that changes whenever an actor may have to leave this node, or None if no actor may run now.
 
         An answer of `epoch_of` stays valid as long as the number does not change. Called several times per actor call.
         """
@@ -69,7 +69,7 @@ class Homes(ActorResolver, Protocol):
         ...
 
     def awaited(self, addressable_type: str) -> str | None:
-        """Return what this node waits for before it can find actors of this type, or None."""
+        """Return why actors of this type cannot be placed at the moment, or None if nothing delays them."""
         ...
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
@@ -85,7 +85,10 @@ class Directory(NodeResolver, Homes, Protocol):
 
     @property
     def lease_ends(self) -> float:
-        """The loop time until which `permit` lets actors run without a renewal; -inf: they may not, inf: no limit."""
+        """The loop time until which this node may run actors without renewing its lease.
+
+        It is -inf without a lease, and inf if there is no limit.
+        """
         ...
 
     def members(self) -> Sequence[NodeView]:
@@ -107,11 +110,15 @@ class Invoker(Protocol):
     async def invoke(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
     ) -> JsonText:
-        """Return the method's result as the other node wrote it; `parse_result` reads it.
+        """Send the invocation to a node, and return the method's result as JSON, which `parse_result` reads.
 
-        attempts: how often the request was forwarded before. timeout: seconds; None = the node's `invocation_timeout`.
-        Raises OrbitError: the error that the actor or node returned, or NetworkError or TimeoutError, whose `executed`
-        says whether the method may have run.
+        Args:
+            attempts: how often the request was forwarded before.
+            timeout: seconds to wait; None means the node's `invocation_timeout`.
+
+        Raises:
+            OrbitError: the error that the actor or node returned. Or NetworkError or TimeoutError, whose `executed`
+                says whether the method may have run.
         """
         ...
 
@@ -126,7 +133,7 @@ class InvocationHandler(Protocol):
         ...
 
 
-#: Accepts one value, and returns when there is room for the next.
+#: Receives one value of a streaming method, and returns when there is room for the next value.
 Sink: TypeAlias = Callable[[JsonText], Awaitable[None]]
 
 
@@ -134,12 +141,12 @@ class PassOn(Protocol):
     """Forwards an invocation to another node in the form in which it arrived."""
 
     async def __call__(self, node_id: NodeId, attempts: int, timeout: float, /) -> JsonText:
-        """Return the other node's result, as `Invoker.invoke` does."""
+        """Forward the invocation to the node, and return the method's result as JSON."""
         ...
 
 
 class PassingHandler(Protocol):
-    """An InvocationHandler whose caller can forward invocations itself."""
+    """Serves invocations like an `InvocationHandler`, but lets its caller do the forwarding to other nodes."""
 
     async def handle(
         self,
@@ -151,23 +158,26 @@ class PassingHandler(Protocol):
         pass_on: PassOn | None = None,
         sink: Sink | None = None,
     ) -> JsonText:
-        """Do the same as `InvocationHandler.handle`.
+        """Run the invocation here or forward it, and return the method's result. Raises OrbitError.
 
-        pass_on: forwards the invocation to another node; None: the handler does it itself.
-        sink: receives each value of a method that is an async generator; the result then has no meaning.
+        Args:
+            pass_on: forwards the invocation to another node. With None, the handler forwards it itself.
+            sink: receives each value of a method that is an async generator. The result then has no meaning.
         """
         ...
 
     def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
-        """Fast path: run an invocation without waiting, and return its result. None: it did not start."""
+        """Fast path: run an invocation without waiting, and return its result. Return None if it could not start."""
         ...
 
     def pass_on_at_once(
         self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
-        """Fast path: forward a short invocation for the first time, through `pass_on`, whose result it returns.
+        """Fast path: forward a short invocation that no node has forwarded before, through `pass_on`.
 
-        The caller must await the result before it awaits anything else. None: nothing has started, so use `handle`.
+        Returns:
+            The awaitable result, which the caller must await before anything else. None if nothing has started; then
+            the caller uses `handle`.
         """
         ...
 
@@ -190,8 +200,9 @@ class TransactionSender(Protocol):
     async def send_message(
         self, target: AddressableReference, message: TransactionMessage, *, node: NodeId | None = None
     ) -> None:
-        """Deliver a message to one actor. Raises OrbitError when it was not accepted.
+        """Deliver a message to one actor. Raises OrbitError if it was not accepted.
 
-        node: where to send it; None: to the node where the actor lives.
+        Args:
+            node: the receiving node. None sends the message to the node where the actor lives.
         """
         ...

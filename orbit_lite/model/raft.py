@@ -90,11 +90,13 @@ is_kind = re.compile(KIND).fullmatch
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class LiteCommand:
-    """Our own kind of entry: opaque data from a client session.
+    """The command in orbit-lite's own log entries: opaque data from a client session.
 
-    kind: the name of the state machine that applies it, or one of consensus' own kinds, see `LiteKind`.
-    seq: uint64, the number of the proposal within the session.
-    since: uint64, a log index that was applied when the session began, so the session has no entry before it.
+    Attributes:
+        kind: the name of the state machine that applies it, or one of the built-in kinds in `LiteKind`.
+        client: identifies the session.
+        seq: the number of the proposal within the session, a uint64.
+        since: a log index that was applied when the session began, so the session has no entry before it; a uint64.
     """
 
     kind: str
@@ -113,7 +115,11 @@ RaftCommand: TypeAlias = HeartBeat | ElectLeader | CoordinatorAssignment | NodeJ
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class LogEntry:
-    """One entry of the replicated log. timestamp_ms: Unix milliseconds, int64."""
+    """One entry of the replicated log.
+
+    Attributes:
+        timestamp_ms: Unix time in milliseconds, an int64.
+    """
 
     term: int
     index: int
@@ -129,7 +135,7 @@ class LogEntry:
 
 @dataclass(frozen=True, slots=True)
 class VoteRequest:
-    """RequestVote (Raft §5.2, §5.4.1)."""
+    """A candidate's request for a vote: Raft's RequestVote (§5.2, §5.4.1)."""
 
     term: int
     candidate_id: NodeId
@@ -154,7 +160,7 @@ class VoteResponse:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class AppendEntriesRequest:
-    """AppendEntries (Raft §5.3); without entries it is a heartbeat."""
+    """The leader's request to append entries: Raft's AppendEntries (§5.3). Without entries it is a heartbeat."""
 
     term: int
     leader_id: NodeId
@@ -171,7 +177,11 @@ class AppendEntriesRequest:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class AppendEntriesResponse:
-    """The answer to AppendEntries. last_log_index: the end of the follower's log."""
+    """A follower's answer to AppendEntries.
+
+    Attributes:
+        last_log_index: the end of the follower's log.
+    """
 
     term: int
     success: bool

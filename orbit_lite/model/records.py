@@ -1,8 +1,8 @@
 """The records of a cluster's durable actors, and the changes that it commits.
 
-Each life of a durable actor begins with a claim, a log entry that gives the life its epoch. Until the next claim, only
-changes of this epoch are valid, and only if they build on the record's current version. So a commit that arrives late
-does no harm, and a commit sent twice takes effect once.
+Each activation of a durable actor begins with a claim, a log entry that gives the activation its epoch. Until the next
+claim, only changes of this epoch are valid, and only if they build on the record's current version. So a commit that
+arrives late does no harm, and a commit sent twice takes effect once.
 """
 
 from __future__ import annotations
@@ -31,21 +31,22 @@ __all__ = [
 
 #: Minimum seconds to keep the answers of calls.
 ANSWERS_KEPT = 600.0
-#: How many answers to repeated calls each life of an actor inherits.
+#: How many answers to repeated calls each activation of an actor inherits.
 MOST_REPEATED = 1_000
-#: Begins the name of the scheduled call that marks a failed run, and its time: the stores find calls only by that.
+#: A *dormant call* is a scheduled call that never falls due. It only serves to find something by its time, since the
+#: stores find calls only by that. These are the name's prefix and the time of a failed run's dormant call.
 FAILED_RUN, FAILED_RUN_DUE = "failed run ", 253_370_764_800_001
-#: The times of those that mark schedules and queued runs.
+#: The times of the dormant calls of schedules, and of runs that wait in a queue.
 SCHEDULE_DUE = FAILED_RUN_DUE + 1
 QUEUED_RUN_DUES = range(FAILED_RUN_DUE + 2, FAILED_RUN_DUE + 2 + 2**32)
-#: The times of those that mark running runs. Each stands for a node's shard.
+#: The times of the dormant calls of running runs. Each time stands for a node's shard.
 RUNNING_RUN_DUES = range(QUEUED_RUN_DUES.stop, QUEUED_RUN_DUES.stop + 2**32)
-#: Begins the arguments of the scheduled call that looks after a running run. The run's id follows.
+#: The prefix of the arguments of the scheduled call that recovers a running run. The run's id follows.
 RECOVERY = '["recover",'
-#: The same for all scheduled calls by which a run or a queue looks after itself. Their order means nothing.
+#: The argument prefixes of all internal scheduled calls of runs and queues. The order of such calls means nothing.
 UPKEEP = (RECOVERY, '["wake",', '["expire",', '["tick"]')
-#: Ends the arguments of a new scheduled call whose time the library has computed from the clock, so that it may be
-#: brought forward if the clock is set back. The store takes it off. To releases up to 0.3.0, it is space after JSON.
+#: A suffix for the arguments of a new scheduled call whose time the library has computed from the clock, so that it may
+#: be brought forward if the clock is set back. The store removes it. Releases up to 0.3.0 read it as space after JSON.
 COMPUTED = "\t"
 #: In place of the epoch of a change that creates its actor without a claim; see `Records._create`.
 UNCLAIMED = 2**63 - 1
@@ -54,7 +55,7 @@ _DELIVERY = re.compile(r"@([0-9]{1,18})/([0-9]{1,18})/[0-9]+")
 
 
 def delivery_id(number: int, due: int, attempts: int) -> str:
-    """Return the id of the call that makes an attempt at a scheduled call."""
+    """Return the call id for one attempt to deliver a scheduled call: `@number/due/attempts`."""
     return f"@{number}/{due}/{attempts}"
 
 
@@ -73,8 +74,11 @@ def delivery_of(call_id: str) -> tuple[int, int] | None:
 class LaterCall:
     """A call that an actor has scheduled, to be made when it is due.
 
-    name: unique among the scheduled calls of one actor. arguments: a JSON array. due: Unix time in milliseconds.
-    every: how it repeats, as `schedule` reads it; empty: once.
+    Attributes:
+        name: unique among the scheduled calls of one actor.
+        arguments: a JSON array.
+        due: Unix time in milliseconds.
+        every: how the call repeats, in the form that `schedule` reads; empty for a single call.
     """
 
     name: str
@@ -89,8 +93,9 @@ class LaterCall:
 class RecordedCall:
     """A scheduled call as the cluster stores it.
 
-    at: when it is tried next, Unix time in milliseconds; None: never, because too many attempts have failed. problem:
-    how the last attempt failed; empty: none has.
+    Attributes:
+        at: when it is tried next, as Unix time in milliseconds; None if it is parked after too many failed attempts.
+        problem: how the last attempt failed; empty if none has failed.
     """
 
     call: LaterCall
@@ -101,11 +106,15 @@ class RecordedCall:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Life:
-    """A claim's result: the epoch of the actor's new life, and the contents of its record.
+    """The result of claiming an actor: the epoch of its new activation, and the contents of its saved record.
 
-    version: counts the commits; 0: there is no record. state: as the actor's class wrote it; None: nothing. repeated:
-    `Change.repeated` from earlier lives: the last MOST_REPEATED, unless older than ANSWERS_KEPT. spaces: those with
-    rows, a floor or a header, by name. index_keys: as they are stored.
+    Attributes:
+        version: counts the commits; 0 if there is no record.
+        state: the state as the actor's class wrote it; None if none is saved.
+        repeated: the results of calls that arrived twice in earlier activations, by call id. These are the last
+            MOST_REPEATED results, unless they are older than ANSWERS_KEPT.
+        spaces: the actor's spaces (sets of rows) that have rows, a floor or a header, by name.
+        index_keys: the actor's keys in indexes, as they are stored.
     """
 
     epoch: int
@@ -117,7 +126,15 @@ class Life:
 
 
 class Extent(NamedTuple):
-    """What the limits need to know of a change. has_rows: or index keys. problem: why the store cannot take these."""
+    """The counts and sizes of a change, which are checked against the limits of a transaction.
+
+    Attributes:
+        calls: the number of calls that it schedules.
+        rows: the number of rows that it writes or deletes.
+        size: the bytes of its state, its rows and the arguments of its scheduled calls.
+        has_rows: whether it changes rows or has index keys.
+        problem: why the store cannot accept those rows or keys; empty if it can.
+    """
 
     calls: int = 0
     rows: int = 0
@@ -127,7 +144,12 @@ class Extent(NamedTuple):
 
 
 class Carried(NamedTuple):
-    """The bytes of a participant's change, which its coordinator puts into the entry as they are."""
+    """A change that a transaction's participant has encoded. The coordinator copies the bytes into its log entry.
+
+    Attributes:
+        extent: the change's counts and sizes, for the limits.
+        unpack: decodes the bytes.
+    """
 
     packed: bytes
     extent: Extent
@@ -138,19 +160,23 @@ class Carried(NamedTuple):
 class Change:
     """What a commit does to one actor.
 
-    epoch: the actor's epoch. read: the record's version on which the change builds. version: the one afterwards; the
-    same as `read` for an actor that was only read, whose record must not have changed. state: the new state; None: the
-    record is deleted, which ends the life; the answers stay. later: calls to schedule; each replaces its namesake.
-    cancelled: names of scheduled calls to drop.
-
-    answers: results by call id, which `Records.answer` finds; that of a failed call is a `Failure`. There may be
-    millions of them, so a claim does not return them. repeated: the same for the few calls that arrived twice. Each
-    later life gets them from its claim: the first attempt of such a call may still be in flight, and must not run any
-    more. A result that does not fit into an entry of the log is kept as a failure that says so.
-
-    spaces: changes of rows, by the name of their space; they need a new version. Deleting the record deletes all rows.
-    index_keys: with a new version, all that the actor has afterwards. Without one, the change is a fill: it replaces
-    the actor's keys in the indexes that it names. A fill needs no claim, only the epoch and version of a `SavedActor`.
+    Attributes:
+        epoch: the epoch of the actor's activation.
+        read: the version of the record on which the change builds.
+        version: the version afterwards. It equals `read` for an actor that was only read, whose record must not have
+            changed.
+        state: the new state. None deletes the record and its rows, and ends the activation; the answers stay.
+        answers: results by call id, which `Records.answer` finds. The result of a failed call is a `Failure`, and so is
+            a result that does not fit into an entry of the log. There may be millions of answers, so a claim does not
+            return them.
+        repeated: the results of the few calls that arrived twice. Each later activation gets them from its claim,
+            because the first attempt of such a call may still be in flight, and must not run any more.
+        later: calls to schedule. Each replaces the scheduled call of the same name.
+        cancelled: the names of scheduled calls to drop.
+        spaces: changes of rows, by the name of their space. They need a new version.
+        index_keys: with a new version, all keys that the actor has afterwards. Without a new version, the change is a
+            *fill*: it replaces the actor's keys in the indexes that it names. A fill needs no claim, only the epoch and
+            version of a `SavedActor`.
     """
 
     actor: AddressableReference
@@ -173,7 +199,10 @@ class Change:
     if not TYPE_CHECKING:  # else any attribute would pass
 
         def __getattr__(self, name):
-            """Work out a field at its first use. Raises ParseError for an actor that cannot be read."""
+            """Decode a field from its stored form at its first use.
+
+            Raises ParseError for an actor that cannot be read.
+            """
             if name not in Change.__slots__:
                 raise AttributeError(f"'Change' object has no attribute {name!r}")
             if name in ("stored_actor", "stored_calls", "stored_keys", "carried"):
@@ -194,7 +223,12 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class NestedTransaction:
-    """A transaction with an id of its own that ran inside another one. result, begun: as in `ChangeSet`."""
+    """A transaction with an id of its own that ran inside another transaction.
+
+    Attributes:
+        result: its function's result as JSON, which the cluster remembers under the id.
+        begun: the log index that this node had applied when the attempt began.
+    """
 
     id: str
     result: str
@@ -205,10 +239,13 @@ class NestedTransaction:
 class ChangeSet:
     """Changes that take effect together or not at all.
 
-    transaction: its id, under which the cluster remembers `result` (JSON text); empty for a single call. begun: the
-    index that this node had applied when the attempt began; an abort of the same id in a later entry refuses it.
-    nested: further ids that are checked and remembered in the same way. Members that are too old for them refuse the
-    commit for good.
+    Attributes:
+        transaction: the transaction's id; empty for a single call.
+        result: the JSON text that the cluster remembers under that id.
+        begun: the log index that this node had applied when the attempt began. If a later entry has aborted the same
+            id, the commit is refused.
+        nested: further transactions whose ids are checked and remembered in the same way. Members that are too old for
+            them refuse the commit for good.
     """
 
     changes: Sequence[Change]
@@ -220,7 +257,11 @@ class ChangeSet:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a transaction ended. result: what its function returned, as JSON text."""
+    """How a transaction ended.
+
+    Attributes:
+        result: what the transaction's function returned, as JSON text.
+    """
 
     is_committed: bool
     result: str = ""
@@ -228,9 +269,11 @@ class Outcome:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class TransactionEnd:
-    """The end of a transaction, as each node applies it.
+    """Reports that a node has applied the commit or abort of a transaction.
 
-    index: the log entry's index. changes: what it committed; None: it aborted all attempts begun before `index`.
+    Attributes:
+        index: the index of the log entry.
+        changes: the committed changes. None means that the entry aborted all attempts begun before `index`.
     """
 
     transaction: str
@@ -246,7 +289,7 @@ class Records(Protocol):
 
     @property
     def index(self) -> int:
-        """The `begun` for a transaction whose id is new: smaller than the index of any later abort. It may lag."""
+        """A log index below that of any later abort, for the `ChangeSet.begun` of a new transaction. It may lag."""
         ...
 
     @property
@@ -259,43 +302,61 @@ class Records(Protocol):
         ...
 
     def on_transaction(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
-        """Tell the listener how transactions end, in the event loop, in the order in which this node applies the ends.
+        """Register a listener for the commits and aborts of transactions.
 
-        wanted: the ids to report; it may change at any time.
+        The listener runs in the event loop, in the order in which this node applies them.
+
+        Args:
+            wanted: the ids of the transactions to report. The collection may change at any time.
         """
         ...
 
     async def claim(self, actor: AddressableReference) -> Life:
-        """Begin a new life of the actor. From now on, changes of earlier lives are refused. Raises OrbitError."""
+        """Take over the actor with a new epoch, and return its record.
+
+        Changes of earlier epochs are refused from now on.
+
+        Raises OrbitError.
+        """
         ...
 
     async def _peek(self, actor: AddressableReference) -> Life | None:
-        """Return the actor's latest life as far as this node knows, and begin no other.
+        """Return the actor's latest epoch and record as far as this node knows, without claiming the actor.
 
-        If it has neither a record nor a claim, the epoch is UNCLAIMED. None: the actor must be claimed, because an
-        operator or a two-phase commit holds it, or because it is new and not all members know `_create`.
+        If the actor has neither a record nor a claim, the epoch is UNCLAIMED.
+
+        Returns:
+            None if the actor must be claimed: an operator or a two-phase commit has locked it, or it is new and not all
+            members know `_create`.
         """
         ...
 
     async def _create(self, change: Change) -> int:
-        """Commit the first change of a life whose epoch is UNCLAIMED, and return its real epoch.
+        """Commit the first change of a new actor without a claim (epoch UNCLAIMED), and return the actor's real epoch.
 
-        Raises as `commit`. It is refused if the actor has a record or a claim, or an answer under one of its ids.
+        Raises the same errors as `commit`. The change is refused if the actor has a record or a claim, or an answer
+        under one of the change's call ids.
         """
         ...
 
     def is_alive(self, actor: AddressableReference, epoch: int) -> bool:
-        """Return whether the actor's life of this epoch is its latest one, as far as this node knows.
+        """Return whether this is the actor's latest epoch, as far as this node knows.
 
         Remote records return True if they do not know yet, and look it up for the next call.
         """
         ...
 
     async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
-        """Return the outcome if this id has committed, else the `begun` for a new attempt.
+        """Prepare an attempt of a transaction: return the log index for its `ChangeSet.begun`.
 
-        first: for a retry, the `begun` of the first attempt. Raises TransactionAborted, not retryable, if a final
-        `settle` has answered "not committed" since then.
+        If a transaction with this id has already committed, return its outcome instead.
+
+        Args:
+            first: for a retry, the index that the first attempt got.
+
+        Raises:
+            TransactionAborted: a final `settle` has answered "not committed" since the first attempt. It is not
+                retryable.
         """
         ...
 
@@ -310,19 +371,22 @@ class Records(Protocol):
         ...
 
     async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
-        """Return a page for each question, all as of one moment.
+        """Read rows or saved actors. Return a page for each question, all as of one moment.
 
-        is_fresh: that moment is after every commit that any node has acknowledged. Raises CommitRefused for a question
-        about rows whose epoch has ended.
+        Args:
+            is_fresh: make sure that this moment is after every commit that any node has acknowledged.
+
+        Raises:
+            CommitRefused: a question about rows names an epoch that has ended.
         """
         ...
 
     async def recall(self, transaction: str) -> Outcome | None:
-        """Return how a transaction ended, as far as this node knows; None: it does not know the id."""
+        """Return how a transaction ended, or None if this node does not know its id."""
         ...
 
     async def answer(self, actor: AddressableReference, call: str) -> str | None:
-        """Return the result of a call that changed the actor, as far as this node knows; None: it knows of none."""
+        """Return the saved result of a call that changed the actor, by the call's id; None if this node knows none."""
         ...
 
     async def recorded(self, actor: AddressableReference, name: str = "") -> Sequence[RecordedCall]:
@@ -330,30 +394,39 @@ class Records(Protocol):
         ...
 
     async def _calls_after(self, position: tuple[int, int], limit: int) -> Sequence[tuple[int, int, LaterCall]]:
-        """Return the next scheduled calls, each after the time at which it is tried next and its number.
+        """List the cluster's scheduled calls in the order of their next attempts, as (time, number, call).
 
-        position: such a time and number.
+        Args:
+            position: the time and number after which the list begins.
         """
         ...
 
     async def _fire(self, numbers: Sequence[int], due: int, at: int) -> None:
-        """Have scheduled calls tried at a time. due: the time for which they were scheduled."""
+        """Set the next attempt of the scheduled calls with these numbers to the time `at`.
+
+        Args:
+            due: the time for which the calls were scheduled.
+        """
         ...
 
     async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
-        """Return the oldest scheduled calls that are tried next at a time. None: this node's records are outdated.
+        """Return the oldest scheduled calls whose next attempt is at the time `at`; with 0, the parked calls.
 
-        at: 0 for the parked calls.
+        Return None if this node's records are outdated.
         """
         ...
 
     async def _types_after(self, addressable_type: str, actors: int) -> Sequence[str]:
-        """Return the types of so many saved actors that follow a type, in order. All types follow the empty name."""
+        """Return the types of the next `actors` saved actors whose types sort after this type, in order.
+
+        An empty name starts at the first type.
+        """
         ...
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
-        """Return how a transaction ended. If it has not committed by now, no attempt that has begun ever commits.
+        """Return how a transaction ended. If it has not committed by now, abort all attempts that have begun.
 
-        is_final: nor does a retry of such an attempt, see `begin`. For an answer that goes to the user.
+        Args:
+            is_final: also forbid retries of those attempts; see `begin`. Use it for an answer that goes to the user.
         """
         ...

@@ -32,8 +32,9 @@ __all__ = [
 class TransactionOperation:
     """One step of a transaction on one actor.
 
-    operation_data, compensation_data: JSON values. Without compensation, compensation_data is None; JSON null on the
-    wire means the same.
+    Attributes:
+        operation_data: a JSON value.
+        compensation_data: a JSON value, or None without compensation. JSON null on the wire means the same as None.
     """
 
     operation_id: str
@@ -53,7 +54,7 @@ class VoteType(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class TransactionVote:
-    """A vote, with an optional reason."""
+    """A participant's vote in two-phase commit, with an optional reason."""
 
     type: VoteType
     reason: str | None = None
@@ -74,7 +75,7 @@ class StateType(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class TransactionState:
-    """A state, with optional details."""
+    """The state of a two-phase commit, with optional details."""
 
     type: StateType
     details: str | None = None
@@ -84,7 +85,8 @@ class TransactionState:
 class Prepare:
     """Coordinator → participant: can you commit these operations?
 
-    timeout: seconds, not negative, with millisecond precision.
+    Attributes:
+        timeout: seconds, not negative, with millisecond precision.
     """
 
     kind: ClassVar[str] = "prepare"

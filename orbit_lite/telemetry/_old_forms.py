@@ -12,7 +12,10 @@ from orbit_lite.telemetry import Histogram, MethodStats, TextFormatter
 def method_stats(
     new: Callable[..., None], self: MethodStats, calls: int = 0, errors: int = 0, latency: Histogram | None = None
 ) -> None:
-    """Make statistics whose counts are variables. The present ones follow from the histograms."""
+    """Initialize a `MethodStats` in its deprecated form, in which `calls` and `errors` are writable counters.
+
+    The current form derives both from its histograms.
+    """
     warn("MethodStats(calls, errors, latency)", "make it without arguments, and record in .latency and by .failed")
     new(self)
     self.latency = latency or self.latency
@@ -25,7 +28,7 @@ def method_stats(
 
 
 def duration(seconds: float | None) -> float:
-    """Return the number for a call of `Histogram.record` without its first argument."""
+    """Return the value for a deprecated call `Histogram.record(seconds=...)`, and warn about that call."""
     if seconds is None:
         raise TypeError("record() needs a number")
     warn("Histogram.record(seconds=)", "pass the number by position")

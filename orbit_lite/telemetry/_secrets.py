@@ -23,14 +23,17 @@ _SECRET_NAME: Final = re.compile(
 
 
 def redact_urls(text: str) -> str:
-    """Return the text without the passwords in its URLs, and without the keys in their queries."""
+    """Return the text with the passwords and tokens in its URLs redacted, and the values of secret query parameters."""
     for pattern in (_PASSWORD, _CUT_PASSWORD, _TOKEN):
         text = pattern.sub(rf"\1{REDACTED}", text)
     return _PARAMETER.sub(lambda found: f"{found[1]}={REDACTED}" if _SECRET_NAME.search(found[1]) else found[0], text)
 
 
 def redact_record(record: logging.LogRecord) -> bool:
-    """Do that to an event, for the handlers of a program that embeds a node. It is a filter that drops nothing."""
+    """Redact the secrets in the URLs of a log record's message and traceback, and return True.
+
+    This is a logging filter that drops nothing. It protects the handlers of a program that embeds a node.
+    """
     with suppress(Exception):  # a user's exception may raise on any access, which the handler reports
         message = record.getMessage()
         if (shown := redact_urls(message)) != message:

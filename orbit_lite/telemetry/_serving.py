@@ -33,7 +33,11 @@ class NodeLogging:
         logging.lastResort = handler  # for what the application logs while it loads
 
     def settle(self) -> None:
-        """Write the application's events too, unless it has given the root logger a handler."""
+        """Finish the setup after the application has loaded.
+
+        The node's handler then writes the application's log records too, unless the application has given the root
+        logger a handler.
+        """
         root = logging.getLogger()
         library = logging.getLogger(LIBRARY_LOGGER)
         if logging.lastResort is self._handler:
@@ -50,7 +54,11 @@ class NodeLogging:
             library.addHandler(_Relay())
 
     def _watch_filters(self) -> None:
-        """Learn what the handlers with filters write, such as Django's for `DEBUG`. A filter must not run twice."""
+        """Record which log records pass the filters of the application's console handlers, to avoid writing them twice.
+
+        An example is Django's filter for `DEBUG`. A filter must not run twice, so this adds a last filter that only
+        observes.
+        """
         for logger in (logging.root, *logging.root.manager.loggerDict.values()):
             for handler in getattr(logger, "handlers", ()):
                 if _is_console(handler) and handler.filters:
@@ -63,7 +71,10 @@ class NodeLogging:
 
 
 class _Relay(logging.Handler):
-    """Gives the library's events to the root's handlers, except to those that would show them a second time."""
+    """Hands the library's log records to the root logger's handlers.
+
+    It skips console handlers, which would show each record a second time.
+    """
 
     def emit(self, record: logging.LogRecord) -> None:
         for handler in logging.getLogger().handlers:

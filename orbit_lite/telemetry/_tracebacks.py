@@ -29,7 +29,7 @@ _LIBRARY: Final = str(PurePath(__file__).parents[1]) + os.sep
 
 
 class _ShortStack(StackSummary):
-    """A stack that shows only its ends."""
+    """A stack summary that formats only its first and last `kept_frames` frames."""
 
     kept_frames = 0
 

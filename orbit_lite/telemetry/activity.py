@@ -29,7 +29,11 @@ Latencies = Mapping[int, int]
 
 @dataclass(frozen=True, slots=True)
 class ActiveSecond:
-    """The actor calls that ended in one second. at: its end, as Unix time."""
+    """The actor calls that ended in one second.
+
+    Attributes:
+        at: the end of that second, as Unix time.
+    """
 
     at: int
     errors: int = 0
@@ -38,7 +42,11 @@ class ActiveSecond:
 
 @dataclass(frozen=True, slots=True)
 class ActiveMethod:
-    """The calls of one method in the last minute. problem: the most frequent kind of its errors."""
+    """The calls of one method in the last minute.
+
+    Attributes:
+        problem: the most frequent kind of error among the failed calls.
+    """
 
     name: str
     errors: int = 0
@@ -61,7 +69,7 @@ def percentile(latencies: Latencies, percent: float) -> int:
 
 
 def together(counts: Iterable[Latencies]) -> Counter[int]:
-    """Return the merged latencies."""
+    """Add up several histograms of latencies into one."""
     total = Counter[int]()
     for one in counts:
         total.update(one)
@@ -73,7 +81,7 @@ _Counts = Mapping[tuple[str, str], tuple[int, ...]]
 
 
 class Activity:
-    """Remembers what a node did. `note` expects the samples of its actors once a second."""
+    """Keeps a node's recent history of actor calls, per second and per method. Call `note` once a second."""
 
     def __init__(self) -> None:
         self._seconds: deque[ActiveSecond] = deque(maxlen=KEPT_SECONDS)
@@ -83,7 +91,7 @@ class Activity:
         self._noted = 0
 
     def note(self, at: int, samples: Iterable[Sample]) -> None:
-        """Record the second that ends at this Unix time."""
+        """Record the calls of the second that ends at the Unix time `at`, from the current samples of the metrics."""
         before, self._counts = self._counts, dict(self._count(samples))
         methods = self._since(before)
         latencies = together(method.latencies for method in methods)
@@ -100,7 +108,7 @@ class Activity:
                 yield (sample.labels["method"], sample.labels.get("error_type", "")), sample.value.counts
 
     def _since(self, before: _Counts) -> list[ActiveMethod]:
-        """Return what the methods have done since an earlier note."""
+        """Return each method's calls and errors since the snapshot `before` was taken."""
         found: dict[str, dict[str, Latencies]] = {}
         for (name, kind), counts in self._counts.items():
             old = before.get((name, kind), ())
@@ -112,7 +120,7 @@ class Activity:
         return [_method(name, kinds) for name, kinds in found.items()]
 
     def seconds(self, after: int = 0) -> Sequence[ActiveSecond]:
-        """Return the seconds that ended after this Unix time, the oldest first."""
+        """Return the statistics of each second that ended after this Unix time, the oldest first."""
         return [second for second in self._seconds if second.at > after]
 
     def methods(self, limit: int) -> Sequence[ActiveMethod]:

@@ -38,15 +38,17 @@ _UNITS = {"seconds": "s", "bytes": "By"}
 
 
 class Source(Protocol):
-    """A node, or a connection pool."""
+    """An object that reports metrics, such as a node or a connection pool."""
 
     def samples(self) -> Iterable[Sample]: ...
 
 
 class _Reader:
-    """Reads a source from any thread. Create it in the event loop that runs the source.
+    """Reads the metrics of a node or pool from any thread. Create it in the event loop that runs the source.
 
-    convert: returns a metric in the other library's format. It runs in the event loop, because histograms change there.
+    Args:
+        convert: returns a metric in the other library's format. It runs in the event loop, because histograms change
+            there.
     """
 
     def __init__(self, source: Source, convert: Callable[[str, list[Sample]], Any]) -> None:
@@ -55,7 +57,7 @@ class _Reader:
         self._loop = asyncio.get_running_loop()
 
     def metrics(self, timeout: float = _PATIENCE) -> list[Any]:
-        """Return all metrics, without those of the process: both libraries have their own.
+        """Return all metrics except those of the process, which prometheus-client and OpenTelemetry report anyway.
 
         Raises TimeoutError if the event loop does not answer in time.
         """

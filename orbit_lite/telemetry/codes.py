@@ -16,7 +16,14 @@ _LINK = re.compile(r"\[[^]]+\]\(([^)#]+)[^)]*\)")
 
 
 class Explanation(NamedTuple):
-    """name: the class of the error. check and fix may be empty where there is nothing to do."""
+    """The explanation of one ORB error code.
+
+    Attributes:
+        name: the name of the error's class.
+        cause: why the error occurs.
+        check: how to confirm the cause; may be empty.
+        fix: how to remove the cause; empty if there is nothing to do.
+    """
 
     name: str
     cause: str
@@ -25,7 +32,7 @@ class Explanation(NamedTuple):
 
 
 def without_links(text: str) -> str:
-    """Return a text for a terminal: with the file's name instead of each link."""
+    """Return the text for a terminal, with each Markdown link replaced by the path of its file in docs/."""
     return _LINK.sub(r"docs/\1", text)
 
 

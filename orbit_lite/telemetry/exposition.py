@@ -31,7 +31,11 @@ class Exposition(NamedTuple):
 
 
 def expose(samples: Iterable[Sample], accept: str = "") -> Exposition:
-    """Return all samples as one page. accept: the request's Accept header, which decides the format."""
+    """Return the samples as the response to a GET of `/metrics`.
+
+    Args:
+        accept: the request's Accept header, which decides the format.
+    """
     openmetrics = "application/openmetrics-text" in accept
     families: dict[str, list[Sample]] = {}
     for sample in samples:

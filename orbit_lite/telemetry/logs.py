@@ -79,7 +79,10 @@ def handlers_of(name: str) -> Iterator[tuple[logging.Logger, logging.Handler]]:
 
 
 def enable_library_loggers() -> None:
-    """Undo for the library what `logging.config` does by default to all loggers that a configuration does not name."""
+    """Enable the library's loggers again.
+
+    By default, `logging.config` disables all loggers that it is not told about.
+    """
     for name, logger in list(logging.root.manager.loggerDict.items()):
         if is_library_logger(name) and isinstance(logger, logging.Logger):
             logger.disabled = False
@@ -120,7 +123,7 @@ def _moment(record: logging.LogRecord) -> str:
 
 
 def _shown(record: logging.LogRecord, text: str, limit: int = _LONGEST) -> str:
-    """Return a text of an event on one line. That of the library is also cut, and has no secrets."""
+    """Escape a text of a log record so that it stays on one line. For the library's records, also redact and cut it."""
     return quote(text, len(text)) if _is_applications(record) else quote(redact(text), limit)
 
 
@@ -175,10 +178,13 @@ def _begin(trace: TracebackType | None) -> TracebackType | None:
 
 
 class TextFormatter(logging.Formatter):
-    """`2026-01-31T12:00:00.000Z INFO    orbit_lite.node message peer=… duration_ms=…`.
+    """Formats a log record as one line of text.
 
-    An exception follows on the same line, as its text and its stack frames, innermost first. for_people: its traceback
-    follows below the line instead.
+    For example: `2026-01-31T12:00:00.000Z INFO    orbit_lite.node message peer=… duration_ms=…`. An exception follows
+    on the same line, as its text and its stack frames, innermost first.
+
+    Args:
+        for_people: show an exception's traceback below the line instead.
     """
 
     @old_calls.text_formatter
@@ -251,9 +257,10 @@ def _traceback(record: logging.LogRecord, error: BaseException) -> str:
 
 @dataclass(slots=True)
 class _Run:
-    """Events of one kind within one window of time.
+    """Counts the log records of one kind within one window of time.
 
-    first: the first event, without its error, whose traceback would keep many objects alive.
+    Attributes:
+        first: the first record, without its error, whose traceback would keep many objects alive.
     """
 
     first: logging.LogRecord
@@ -264,10 +271,12 @@ class _Run:
 class RepeatFilter(logging.Filter):
     """Suppresses repeated events: at most `burst` of a kind pass within `window` seconds.
 
-    Events of one kind share logger, level and message template, and the class and origin of their error, if any.
+    Events of one kind share logger, level and message template, and the class and origin of their error, if any. After
+    each window with suppressed events, `due` returns a record such as `… 312 more in 10 s, such as: …`. Debug events
+    always pass.
 
-    After each window with suppressed events, `due` returns a record such as `… 312 more in 10 s, such as: …`. Debug
-    events always pass. clock: seconds, monotonic.
+    Args:
+        clock: returns monotonic seconds.
     """
 
     #: Kinds of events that are counted at the same time.
@@ -331,7 +340,10 @@ def _bare_event(like: logging.LogRecord, text: str) -> logging.LogRecord:
 
 
 class _Handler(logging.StreamHandler[TextIO]):
-    """Writes events, but not all repeats of the library's. Their summaries follow on the next event or on closing."""
+    """A stream handler that suppresses frequent repeats of the library's log records.
+
+    It writes summaries of the suppressed records with a later record, or when it is closed.
+    """
 
     lock: Any  # never None here
 
@@ -364,7 +376,7 @@ class _Handler(logging.StreamHandler[TextIO]):
 
 
 class Listener(logging.Handler):
-    """A handler that produces no output, so `LastResort` stays active."""
+    """A base for logging handlers that only observe records. `LastResort` ignores them, and still writes to stderr."""
 
 
 class LastResort(_Handler):
@@ -405,8 +417,14 @@ _levels: dict[str, int] = {}
 def configure_logging(level: str = "info", format: str = "auto", stream: TextIO | None = None) -> logging.Handler:
     """Write the program's logs to `stream`, by default stderr. For programs, not for libraries.
 
-    level: debug, info, warning (warn), error or critical. format: text, json, or auto: text on a terminal, else json.
-    A second call replaces the first. Raises ConfigurationError for an unknown level or format.
+    A second call replaces the first.
+
+    Args:
+        level: debug, info, warning (or warn), error or critical.
+        format: text, json, or auto, which means text on a terminal and json elsewhere.
+
+    Raises:
+        ConfigurationError: the level or the format is unknown.
     """
     global _handler  # noqa: PLW0603  (the process has one log, as it has one stderr)
     number = _level(level)
@@ -427,10 +445,10 @@ def configure_logging(level: str = "info", format: str = "auto", stream: TextIO 
 
 
 def change_level(level: str) -> None:
-    """Change the level of the whole program after `configure_logging`, else of this library only.
+    """Change the log level: of the whole program if it has called `configure_logging`, and else of this library only.
 
-    A logger whose level the program has changed since then keeps that level.
-    Raises ConfigurationError for an unknown level.
+    A logger whose level the program has changed since then keeps that level. Raises ConfigurationError for an unknown
+    level.
     """
     number = _level(level)
     if _handler in logging.getLogger().handlers:

@@ -45,9 +45,11 @@ _NO_LABELS: Mapping[str, str] = MappingProxyType({})
 
 
 class Buckets:
-    """Upper bounds of a histogram's buckets. The last one is infinite.
+    """The upper bounds of a histogram's buckets. The last bound is infinite.
 
-    shown: the bounds that monitoring systems get. fine: further bounds, which only make percentiles more accurate.
+    Args:
+        shown: the bounds that monitoring systems get.
+        fine: further bounds, which only make percentiles more accurate.
     """
 
     __slots__ = ("bounds", "shown")
@@ -91,7 +93,7 @@ class Histogram:
         self.new: list[float] = []
 
     def record(self, value: float | None = None, seconds: float | None = None) -> None:
-        """Add a number. seconds: deprecated."""
+        """Add a number to the histogram. The keyword `seconds` is deprecated: pass the number by position."""
         new = self.new
         new.append(value if value is not None else _compat.load("telemetry._old_forms").duration(seconds))
         if len(new) >= BATCH:
@@ -166,7 +168,7 @@ class Histogram:
         return self._largest if self.counts else 0.0
 
     def percentile(self, percent: float) -> float:
-        """Return the number that `percent` (0 to 100) of all did not exceed: the upper bound of its bucket, or 0."""
+        """Return the given percentile (0 to 100) as the upper bound of its bucket, or 0 if the histogram is empty."""
         if not 0 <= percent <= 100:
             raise ValueError(f"percent={percent}: must be from 0 to 100")
         rank = max(1, math.ceil(self.count * percent / 100))
@@ -183,10 +185,12 @@ class Histogram:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """One value in Prometheus' model.
+    """One value of a metric, in Prometheus' model.
 
-    name: includes the unit; the name of a counter ends in `_total`. value: the number of a counter or gauge, or a
-    histogram. labels: few, each with few values, so never the key of an actor.
+    Attributes:
+        name: the metric's name, with its unit. The name of a counter ends in `_total`.
+        value: the number of a counter or gauge, or a histogram.
+        labels: a few labels, each with few possible values, and so never the key of an actor.
     """
 
     name: str
@@ -212,10 +216,13 @@ class Sample:
 
 
 class MethodStats:
-    """The calls of one method.
+    """The durations, errors and message sizes of the calls of one method.
 
-    latency: durations of calls that succeeded. failures: durations of the others, by kind of error. requests, replies:
-    sizes of messages in bytes, where they are known.
+    Attributes:
+        latency: the durations of the calls that succeeded.
+        failures: the durations of the failed calls, by kind of error.
+        requests: the sizes of the requests in bytes, where they are known.
+        replies: the sizes of the replies in bytes, where they are known.
     """
 
     __slots__ = ("failures", "latency", "replies", "requests")
@@ -228,7 +235,7 @@ class MethodStats:
         self.replies = Histogram(SIZES)
 
     def failed(self, kind: str, seconds: float) -> None:
-        """Count a call that failed. kind: a word such as `UNAVAILABLE` or `ORB-1307`."""
+        """Count a failed call and its duration. `kind` names the error, such as `UNAVAILABLE` or `ORB-1307`."""
         durations = self.failures.get(kind)
         if durations is None:
             if len(self.failures) >= _KINDS:
@@ -265,7 +272,12 @@ class MethodStats:
 
 
 class CallStats:
-    """Counts per method. max_methods: further methods are counted together, as OTHER_METHOD."""
+    """Keeps the statistics of calls for each method.
+
+    Args:
+        max_methods: the most methods that are counted separately. Further methods are counted together, as
+            OTHER_METHOD.
+    """
 
     def __init__(self, *, max_methods: int = 1000) -> None:
         self._max_methods = max_methods
@@ -288,10 +300,13 @@ class CallStats:
     def samples(
         self, prefix: str, method: str, status: str = "", labels: Mapping[str, str] = _NO_LABELS
     ) -> Iterator[Sample]:
-        """Yield the counts of each method. Failed calls have the label `error_type`.
+        """Yield the metrics of each method. Failed calls have the label `error_type`.
 
-        prefix: the start of each sample's name. method, status: the labels with the method and with `OK` or the error;
-        "" = none. labels: added to all samples.
+        Args:
+            prefix: the start of each sample's name.
+            method: the name of the label that holds the method.
+            status: the name of the label that holds `OK` or the kind of error; empty for no such label.
+            labels: added to all samples.
         """
         for name, stats in sorted(self._methods.items()):
             own = {**labels, method: name.removeprefix("/")}

@@ -26,7 +26,13 @@ _LONGEST = 500
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """at: Unix time. term, index: the node's term and last committed entry at that moment; 0 without consensus."""
+    """One event in a node's flight recorder.
+
+    Attributes:
+        at: Unix time.
+        term: the node's Raft term at that moment; 0 without consensus.
+        index: the index of the node's last committed entry at that moment; 0 without consensus.
+    """
 
     at: float
     term: int
@@ -35,9 +41,10 @@ class Event:
 
 
 class Recorder(Listener):
-    """Keeps events from `note`, and the library's log lines: warnings, errors, and other levels if enabled.
+    """Keeps a node's latest events in memory: those from `note`, and the library's log lines above the debug level.
 
-    position: returns the current term and the last committed entry.
+    Attributes:
+        position: returns the current Raft term, and the index of the last committed entry.
     """
 
     def __init__(self) -> None:

@@ -53,8 +53,9 @@ def start() -> Any:
 class Tracing:
     """Decides which calls are traced.
 
-    ratio: fraction of untraced calls that start a trace, from 0 to 1. The sampler of OpenTelemetry's SDK decides again,
-    so leave it at its default, which keeps every trace that we start.
+    Args:
+        ratio: the fraction of untraced calls that start a trace, from 0 to 1. The sampler of OpenTelemetry's SDK
+            decides again, so leave it at its default, which keeps every trace that we start.
     """
 
     __slots__ = ("_draw", "_get_current", "api", "ratio")
@@ -70,15 +71,16 @@ class Tracing:
         return bool(self._get_current()) or self._draw() < self.ratio
 
     def begins(self) -> bool:
-        """Return whether an untraced call starts a trace."""
+        """Decide at random, with the probability `ratio`, whether an untraced call starts a trace."""
         return bool(self._draw() < self.ratio)
 
 
 @contextlib.contextmanager
 def span(name: str, attributes: Mapping[str, Any] | None = None, **options: Any) -> Iterator[Any]:
-    """Run the block in a new span, which an exception marks as failed.
+    """Run the block in a new span, which an exception marks as failed. Call `start` first.
 
-    options: passed to `Tracer.start_span`. Call `start` first.
+    Args:
+        options: passed to `Tracer.start_span`.
     """
     made = _api.tracer.start_span(name, attributes=attributes, **options)
     token = _api.context.attach(_api.trace.set_span_in_context(made, options.get("context")))
@@ -94,7 +96,11 @@ def span(name: str, attributes: Mapping[str, Any] | None = None, **options: Any)
 
 
 def fail(made: Any, kind: str) -> None:
-    """Mark a span as failed. kind: a status or the code of an error; its text may hold users' data."""
+    """Mark the span `made` as failed.
+
+    Args:
+        kind: a status, or the code of an error. An error's text is not recorded, because it may hold users' data.
+    """
     made.set_attribute("error.type", kind)
     made.set_status(_api.trace.StatusCode.ERROR)
 
@@ -103,7 +109,7 @@ def fail(made: Any, kind: str) -> None:
 
 
 def moment() -> Moment | None:
-    """Return the current position in the trace, or None outside of any."""
+    """Return the current OpenTelemetry context, from which other tasks can continue the trace; None if untraced."""
     return None if _api is None else _api.get_current() or None
 
 
@@ -137,7 +143,7 @@ def joint(name: str, moments: Sequence[Moment]) -> AbstractContextManager[Any]:
 
 
 def recorded_moment() -> Moment | None:
-    """Return the current position in a trace whose spans are exported, or None outside of any such trace."""
+    """Return the current OpenTelemetry context if its trace is sampled for export, and otherwise None."""
     since = moment()
     if since is None or not _api.trace.get_current_span(since).get_span_context().trace_flags.sampled:
         return None
@@ -151,13 +157,16 @@ def traceparent_of(made: Any) -> str:
 
 
 def span_context_of(traceparent: str) -> Any:
-    """Undo `traceparent_of`."""
+    """Parse a W3C `traceparent` into the `SpanContext` of a remote span."""
     trace_id, span_id, flags = (int(part, 16) for part in traceparent.split("-")[1:])
     return _api.trace.SpanContext(trace_id, span_id, is_remote=True, trace_flags=_api.trace.TraceFlags(flags))
 
 
 def moment_of(traceparent: str) -> Moment:
-    """Return the position below the span of a `traceparent_of`; for an empty text, that before a new trace."""
+    """Return an OpenTelemetry context whose new spans are children of the span in a W3C `traceparent`.
+
+    For an empty text, return a context in which the next span starts a new trace.
+    """
     outside = _api.context.Context()
     if not traceparent:
         return outside
@@ -165,7 +174,7 @@ def moment_of(traceparent: str) -> Moment:
 
 
 def finished(name: str, seconds: float, since: Moment) -> None:
-    """Add a span that ends now and took the given seconds, as a child of that moment."""
+    """Record a span that ends now and took so many seconds. Its parent is the span of the context `since`."""
     now = time.time_ns()
     _api.tracer.start_span(name, since, start_time=now - round(seconds * 1e9)).end(now)
 
