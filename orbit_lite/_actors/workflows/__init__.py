@@ -5,13 +5,13 @@ The engine has three parts on a common base. Each folder imports only from those
     control/        starts, stops, resumes and retries runs, for callers, operators, parents and queues
     execution/      runs the steps that a run's code asks for, and saves their outcomes
     replay/         runs that code against the saved steps. It does no I/O.
-    activation/     what the runs of one actor share: its turns, its scheduled calls, its inbox, its tickets
+    activation/     what the runs of one actor share: its turns, scheduled calls, inbox of signals, and queue tickets
 
-The files here are what callers and the lower floors see:
+The files here are what callers and the lower layers of the actor system see:
 
     declaring, catalog      `@workflow`; the queues and schedules that a node's classes declare
     handle, targets, stops  a caller's side of a run
-    launching, keywords     what `launch` does; which keyword arguments it and `step` pass on
+    launching, keywords     what `launch` does; which keyword arguments it and `step` forward
     messages, keyed_calls   the forms of the calls about runs
     guards, deadlocks, deliveries, step_waits       what workflows add to turns, transactions and scheduled calls
     missing                 names the types that no node hosts

@@ -1,4 +1,4 @@
-"""The part of `messages` that every node needs, also one without workflows of its own."""
+"""The requests to inspect or control a run. They are apart from `messages`, since nodes without workflows need them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from orbit_lite.model import Json
 
 
 class Action(StrEnum):
-    """What somebody wants of a run that exists."""
+    """An operation that a caller or an operator requests on an existing workflow run."""
 
     STATUS = "status"
     WAIT = "wait"
@@ -23,17 +23,17 @@ class Action(StrEnum):
 
     @property
     def is_stop(self) -> bool:
-        """Whether it must reach the run's descendants, too."""
+        """Whether the action cancels or terminates the run, and so must reach the run's descendants, too."""
         return self in (Action.CANCEL, Action.TERMINATE)
 
 
 @dataclass(slots=True)
 class RunRequest:
-    """See or steer a run.
+    """A request to inspect or control one workflow run.
 
     Attributes:
-        launcher: the run must have been launched by the caller of this name.
-        is_repeat: the caller has made this request before, and only waits for its effect.
+        launcher: if set, the run must have been launched by the caller of this name.
+        is_repeat: whether the caller has made this request before, and now only waits for its effect.
     """
 
     action: Action
@@ -43,19 +43,27 @@ class RunRequest:
 
 
 def operator_arguments(request: RunRequest) -> list[Json]:
-    """Return the arguments of WORKFLOW for a request, which then needs no name of a workflow."""
+    """Encode a request about a run as the arguments of the system method WORKFLOW, which needs no workflow's name."""
     arguments: list[Json] = [str(request.action), request.run_id]
     return [*arguments, True] if request.is_repeat else arguments
 
 
 class ScheduleState(NamedTuple):
-    """How far a schedule has come: the version of its rule, and its next time."""
+    """The saved progress of a workflow's schedule.
+
+    Attributes:
+        version: a digest of the schedule's workflow, rule and time zone.
+        due: the time of the next run, in Unix milliseconds.
+    """
 
     version: str
     due: int
 
 
 def operation_in(arguments: str) -> str:
-    """Return the first of the arguments of WORKFLOW, without parsing the others, which may have 900 KB."""
+    """Return the operation's name, which is the first item in the JSON arguments of a call of WORKFLOW, or "".
+
+    The other arguments are not parsed, since they may have 900 KB.
+    """
     operation = re.match(r'\[\s*"(\w+)"', arguments)
     return "" if operation is None else operation[1]

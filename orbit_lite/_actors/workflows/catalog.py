@@ -1,4 +1,7 @@
-"""What the classes of a node declare by `@workflow`: schedules and queues. Times are Unix milliseconds."""
+"""Collects and checks the schedules and queues that a node's classes declare with `@workflow`.
+
+Times are Unix milliseconds.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,12 @@ _KEYS: Final[dict[object, Int32Key | int | None]] = {KeyKind.INT32: Int32Key(0),
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """When a workflow runs, and on which actor. rule: as `next_time` reads it."""
+    """When a periodic workflow runs, and on which actor.
+
+    Attributes:
+        rule: a cron expression or an interval, in the form that `next_time` reads.
+        zone: the time zone of the cron expression.
+    """
 
     actor: AddressableReference
     method: Method
@@ -36,7 +44,11 @@ class Schedule:
 
     @classmethod
     def of(cls, method: Method, key: KeyKind | None, every: Duration | None, zone: str | None) -> Schedule:
-        """Check what a workflow declares. Raises ConfigurationError."""
+        """Create the schedule that `@workflow(every=…, zone=…)` declares. Raises ConfigurationError if it is invalid.
+
+        Args:
+            key: the kind of key that the actor's class takes. It decides the key of the actor that gets the runs.
+        """
         actor = AddressableReference.of(method.owner, _KEYS.get(key, "schedule"))
         try:
             schedule = cls(actor, method, rule_of(every or ""), _zone_of(zone))
@@ -51,19 +63,19 @@ class Schedule:
 
     @property
     def version(self) -> str:
-        """A digest of its workflow, its rule and its zone."""
+        """A digest of the schedule's workflow, rule and time zone, which changes when any of them does."""
         return sha256(f"{self.method.label} {self.rule} {self.zone}".encode()).hexdigest()[:12]
 
     def next(self, due: int, now: int) -> int:
-        """Return its first time after `due` and `now`."""
+        """Return the first scheduled time that is later than both `due` and `now`."""
         return next_time(self.rule, due, now, self.zone)
 
     def latest(self, due: int, now: int) -> int:
-        """Return its last time from `due` to `now`, however many lie between."""
+        """Return the last scheduled time between `due` and `now`, however many times were missed in between."""
         return latest_time(self.rule, due, now, self.zone)
 
     def run_at(self, due: int) -> tuple[str, str]:
-        """Return the id and the arguments of the run for a time."""
+        """Return the id and the JSON arguments of the run that is scheduled for the time `due`."""
         moment = moment_of(due, self.zone)
         id = f"{self.method.name}@{moment.isoformat(timespec='seconds')}"
         return id, arguments_for(self.method, [moment] if self.method.most else [])
@@ -83,23 +95,30 @@ def _zone_of(name: str | None) -> tzinfo:
 
 
 def schedule_tags(schedules: Iterable[Schedule]) -> dict[str, str]:
-    """Return the tags of a node that has these schedules."""
+    """Return the node tags that announce the versions of these schedules to the other nodes."""
     versions = [schedule.version for schedule in schedules]
     return {f"{TAG}{at}": " ".join(versions[at : at + _PER_TAG]) for at in range(0, len(versions), _PER_TAG)}
 
 
 @dataclass(eq=False, repr=False, slots=True)
 class WorkflowCatalog:
-    """The declarations of all types that one node hosts. Its `ActorRegistry` adds to them in place."""
+    """The schedules and queues of all actor types that one node hosts. The node's `ActorRegistry` adds to it."""
 
     schedules: list[Schedule] = field(default_factory=list)
-    #: By their names.
+    #: The queues, by name.
     queues: dict[str, Queue] = field(default_factory=dict)
     #: By type with workflows, the digest of the program that has registered it; see `note_programs`.
     programs: dict[str, str] = field(default_factory=dict)
 
     def declared_by(self, actor_type: ActorDefinition) -> tuple[list[Schedule], dict[str, Queue]]:
-        """Return the schedules of a new type, and all queues with its own. Raises ConfigurationError."""
+        """Collect the schedules and queues of an actor type that is being registered, without changing the catalog.
+
+        Returns:
+            The type's schedules; and the catalog's queues together with the type's queues, by name.
+
+        Raises:
+            ConfigurationError: a schedule is invalid, or one queue is declared with different limits.
+        """
         schedules = []
         for method in actor_type.methods.values():
             declaration = getattr(method.function, SCHEDULE, None)

@@ -1,7 +1,9 @@
-"""Extends the search for deadlocks to calls that wait for runs.
+"""Extends deadlock detection to calls that wait for workflow runs.
 
-Such a call waits in no mailbox, so only the run can tell whether load delays it. And a run that holds a slot in a queue
-lends it to the runs for which its step waits, or they might wait for that very slot. The search finds those, too.
+Such a call waits in no mailbox, so only the run can tell whether load delays it.
+
+A run that holds a slot in a queue also lends the slot to the runs for which its step waits. Otherwise those runs might
+wait for that very slot. The search that follows waiting calls finds those runs, too.
 """
 
 from __future__ import annotations
@@ -16,21 +18,27 @@ from orbit_lite._actors.mailbox import Mailbox
 from orbit_lite._actors.transactions.deadlocks import ANY_WAIT, MAX_TRAIL, VISIT, DeadlockDetector, asks
 from orbit_lite.model import AddressableReference, Trail
 
-#: Stands before a run's id where a query to another node names that in place of a call.
+#: The prefix of a run's id, where a query to another node names a run instead of a call.
 RUN = "run "
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class RunDeadlockDetector(DeadlockDetector):
-    """The searches of a node whose actors may have runs."""
+    """A node's deadlock detector that also follows calls which wait for workflow runs."""
 
-    #: See `Workflows.lend`.
+    #: Lends a run's slots to the run that a call awaits; see `Workflows.lend`.
     lend: Callable[[ActorCall, AddressableReference, str], Awaitable[None]]
-    #: See `control.delays`.
+    #: Returns whether load delays a run; see `control.delays`.
     is_delayed: Callable[[str, Trail, bool], Awaitable[bool]]
 
     async def offer_slots(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
-        """Lend a run's slots in queues to all runs to which its step's call leads. Raises OrbitError."""
+        """Lend a run's queue slots to every run for which its step's call waits, directly or not. Raises OrbitError.
+
+        Args:
+            call: the call that the step has made.
+            actor: the actor of the lending run.
+            run: the id of the lending run.
+        """
         # The first wait names the run's actor. The goal is no actor, and has the run's id as its key.
         await self._follow(call, replace(self._query(actor, VISIT), goal=AddressableReference.of("orbit.Run", run)))
 
@@ -43,18 +51,27 @@ class RunDeadlockDetector(DeadlockDetector):
         return await super()._follow_here(call, trail)
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
-        """Follow a call that another node has sent here, or a run. Raises OrbitError."""
+        """Continue a search that another node has forwarded, at a call or a run on this node. Raises OrbitError.
+
+        Args:
+            call_id: the id of a call, or the prefix RUN and the id of a run.
+            trail: the chain of waits that the search has followed so far.
+        """
         if asks(trail, ANY_WAIT) and call_id.startswith(RUN):
             is_delayed = await self.is_delayed(call_id.removeprefix(RUN), trail, False)
             return trail if is_delayed else None
         return await super().follow(call_id, trail)
 
     def waits_here(self, call: ActorCall) -> bool:
-        """See `DeadlockDetector`. `waits_elsewhere` judges a call that awaits a run."""
+        """Return whether a call is waiting on this node. A call that awaits a run is left to `waits_elsewhere`."""
         return not call.awaited and super().waits_here(call)
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a call waits on another node, or for a run that load delays. seconds: waited so far."""
+        """Return whether a call waits on another node, or waits for a run that load delays.
+
+        Args:
+            seconds: how long the call has waited so far.
+        """
         if not (call.awaited or (call.away and call.id and not call.is_waiting)):
             return False
         query = self._query(call.reference, ANY_WAIT)
@@ -63,7 +80,10 @@ class RunDeadlockDetector(DeadlockDetector):
         return await self.any_waits([call], query)
 
     def _may_await_run(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a wait for a run may go on. It, or one before it in a queue, may need a caller's actor."""
+        """Return whether a call may keep waiting for a run, or might be in a deadlock with it.
+
+        The run, or a run ahead of it in a queue, may need an actor that one of the call's callers has locked.
+        """
         caller = call.parent or call.caller
         while caller is not None:
             cell = self.cells.get(caller.reference)
@@ -75,5 +95,5 @@ class RunDeadlockDetector(DeadlockDetector):
 
 
 def _has_steps(mailbox: Mailbox) -> bool:
-    """Return whether a call of a step or of a transaction waits."""
+    """Return whether a call from a workflow's step or from a transaction waits in a mailbox."""
     return any(call.transaction or origin_of(call.identify()) for call in mailbox.waiting)

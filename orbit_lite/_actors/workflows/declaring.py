@@ -28,6 +28,7 @@ __all__ = ["OWNER", "adopt_workflows", "is_workflow", "keep_of", "workflow", "wo
 
 _Function = TypeVar("_Function", bound=Callable[..., Coroutine[Any, Any, Any]])
 
+#: The attribute that every workflow has. It holds the seconds for which ended runs are kept.
 _KEEP_ATTRIBUTE = "__orbit_workflow__"
 #: The attribute of a workflow that has its `every` and its `zone`, if it has either.
 SCHEDULE = "__orbit_schedule__"
@@ -36,7 +37,7 @@ DECLARATION = "__orbit_declaration__"
 #: Seconds for which an ended run is kept by default.
 _KEEP = 7 * 86_400.0
 
-#: In a workflow's own code, what runs another workflow of the actor as a part of the run; elsewhere None.
+#: In a workflow's own code, the function that runs another workflow of the actor as a part of the run; elsewhere None.
 workflow_caller: ContextVar[Callable[..., Any] | None] = ContextVar("orbit_lite.workflow_caller", default=None)
 
 
@@ -112,7 +113,10 @@ def is_workflow(function: object) -> bool:
 
 
 def adopt_workflows(cls: type, functions: Iterable[tuple[str, FunctionType]]) -> None:
-    """Let `Order.fulfil` know its class. It gets a copy of each workflow, which it may share with other actors."""
+    """Give a class its own copy of each workflow method, and record the class on the copy.
+
+    So `Order.fulfil` knows its class, even if several actor classes share or inherit the function.
+    """
     for name, function in list(functions):
         if is_workflow(function):
             own = FunctionType(
@@ -124,12 +128,19 @@ def adopt_workflows(cls: type, functions: Iterable[tuple[str, FunctionType]]) ->
 
 
 def keep_of(method: Method | None) -> float:
-    """Return the seconds for which the ended runs of a workflow are kept. method: None if the class has lost it."""
+    """Return the seconds for which the ended runs of a workflow are kept.
+
+    Args:
+        method: the workflow, or None if the class no longer has it. Then the default applies.
+    """
     return _KEEP if method is None else cast(float, getattr(method.function, _KEEP_ATTRIBUTE, _KEEP))
 
 
 def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method]:
-    """Yield the calls to add to a durable actor. One without workflows may have the runs of an older class."""
+    """Yield the system methods, such as `fulfil$start`, that a durable actor type gets for its workflows.
+
+    A type without workflows still gets WORKFLOW, since its actors may have runs from an older version of the class.
+    """
     yield Method(owner, WORKFLOW, _serve, "operation, *arguments", 1, math.inf)
     for name, method in methods.items():
         if is_workflow(method.function):
@@ -141,13 +152,13 @@ def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method
 
 
 def _serve(instance: Any, *arguments: Any) -> Any:
-    if callable(arguments[0]):  # no JSON value is
+    if callable(arguments[0]):  # no JSON value is callable, so the call comes from this process
         return _do_own_work(arguments[0])
     return instance.context._runs().operations.serve(*arguments)
 
 
 async def _do_own_work(begin: Callable[[], Awaitable[object]]) -> object:
-    """Serve a call that `RunHost.turn` has made inside this process."""
+    """Run a function that the engine has sent to its own actor with `RunHost.turn`, inside this process."""
     return await begin()
 
 

@@ -1,4 +1,4 @@
-"""Tells the scheduled calls of runs and queues from those that programs have scheduled."""
+"""Gives the scheduled calls that drive runs and queues other delivery rules than the calls that programs schedule."""
 
 from __future__ import annotations
 
@@ -13,21 +13,21 @@ from orbit_lite.model.messages import WORKFLOW
 
 __all__ = ["Deliveries", "is_paused_run"]
 
-#: Begins the text of a queue's actor. A type's name has no colon.
+#: The prefix of a queue's actor, as text. A type's name has no colon.
 _QUEUE = f"{QUEUE_TYPE}:"
-#: Milliseconds by which runs put their own calls off at most, unless the node has a backlog.
+#: The most milliseconds by which runs postpone their own calls, unless the node has a backlog.
 _MAX_WAIT: Final = 15_000
 #: The operations of the calls that are due at once or soon, and do no harm if they come early.
 _SHORT: Final = frozenset({"recover", "child", "children", "signal", "inbox", "claims", "stop"})
 
 
 def is_paused_run(call: SavedCall) -> bool:
-    """Return whether a call stands for a paused run. It is parked in place of its first attempt."""
+    """Return whether a scheduled call stands for a paused run. Such a call is parked instead of being attempted."""
     return call.method == WORKFLOW and not call.due_ms
 
 
 class Deliveries(deliveries.Deliveries):
-    """Makes the scheduled calls of a cluster whose actors may have runs and queues."""
+    """Delivers scheduled calls when they are due, with special rules for the calls that drive runs and queues."""
 
     def _treatment_of(self, actor: str, call: SavedCall) -> Treatment:
         return Treatment(

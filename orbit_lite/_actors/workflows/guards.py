@@ -1,4 +1,4 @@
-"""Keeps a workflow's code from its actor's state, and an actor from deleting its open runs."""
+"""Stops a workflow's own code from using its actor's state, and stops an actor from deleting its open runs."""
 
 from __future__ import annotations
 

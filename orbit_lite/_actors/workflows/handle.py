@@ -1,4 +1,4 @@
-"""A caller's side of a run. It makes only ordinary calls, so it is the same for nodes, clients and actors."""
+"""Lets a caller start, await and control a run. It makes only ordinary calls, so nodes, clients and actors share it."""
 
 from __future__ import annotations
 
@@ -56,21 +56,31 @@ _FIRST_WAIT: Final = 60.0
 _MAX_WAIT: Final = 3_600.0
 #: An answer within so many seconds is early. On a full node, waiters evict each other's actors, and cause such answers.
 _EARLY: Final = 0.5
-#: Seconds of the pause after many early answers, at most.
+#: The longest pause after many early answers, in seconds.
 _MAX_PAUSE: Final = 10.0
-#: How often a request that may come twice is repeated after a refused commit.
+#: How often an idempotent request is repeated after a refused commit.
 _MAX_REPEATS: Final = 4
 
 
 def start_id(call_id: str, method: str, run_id: str | None, arguments: str) -> str:
-    """Return the id of the call that starts a run under the same idempotency key as a `keyed_id`."""
+    """Return the id for a call that starts a run under an idempotency key.
+
+    Args:
+        call_id: any `keyed_id` of that idempotency key. Only its prefix is used, which stands for the key.
+        method: the workflow's name.
+        arguments: the run's arguments, as JSON.
+    """
     arguments, _ = split_stamps(arguments)
     prefix, _, _ = call_id.partition(":")
     return f"{prefix}:" + call_digest(f"{method}$start", f"[{json.dumps(run_id)},{arguments}]")
 
 
 def failure_of(view: RunView, errors: Sequence[type[Exception]]) -> BaseException:
-    """Return the exception for a run that has ended without a result. errors: those that its actor registers."""
+    """Return the exception that a caller gets for a run that has failed or was cancelled.
+
+    Args:
+        errors: the exception classes that the run's actor registers. These are rebuilt with their own class.
+    """
     kind = WorkflowCancelled if view["status"] == RunState.CANCELLED else InvocationFailed
     failed = kind(view["problem"])
     failed.complete()
@@ -96,13 +106,15 @@ class RunStatus(str):
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A workflow of one actor, and the way to it.
+    """A workflow method of one actor, with what a caller needs to start and control its runs.
 
     Attributes:
-        errors: the exceptions that the actor's class registers.
-        timeout: that of the proxy.
+        caller: the node or client that makes the calls.
+        errors: the exception classes that the actor's class registers.
+        timeout: the timeout of the proxy, in seconds.
         key: the idempotency key of the proxy, if any.
-        is_job: each run has an actor of its own, whose key is the run's id; see `for_run`.
+        placement: the options for a new run, such as its queue key and priority.
+        is_job: whether each run has an actor of its own, whose key is the run's id; see `for_run`.
     """
 
     caller: ActorCaller
@@ -115,17 +127,20 @@ class Target:
     is_job: bool = False
 
     def for_run(self, run_id: str) -> Target:
-        """Return the target with the actor that has the run of this id."""
+        """Return the target for the run with this id. For a job, that is the actor whose key is the id."""
         if not self.is_job:
             return self
         return replace(self, reference=AddressableReference.of(self.reference.addressable_type, run_id))
 
     def placed(self, queue_key: object, priority: object, argument_count: int, keywords: Collection[str]) -> Target:
-        """Return the target for a run with a place in its queue. Raises OrbitError.
+        """Return a copy of this target that starts runs with a queue key and a priority.
 
         Args:
-            argument_count: how many arguments the workflow gets by position.
-            keywords: the names of its other arguments.
+            argument_count: how many positional arguments the workflow gets.
+            keywords: the names of the workflow's keyword arguments.
+
+        Raises:
+            OrbitError: an option is invalid, may be meant as the workflow's argument, or the workflow has no queue.
         """
         placement = place_of(queue_key, priority)
         for name in placement:
@@ -137,7 +152,10 @@ class Target:
         return replace(self, placement=cast(Placement, placement)) if placement else self
 
     def own_runs(self) -> Any:
-        """Return the `ActorRuns` of the actor if the caller is in its turn, where a call would wait for itself."""
+        """Return the target actor's `ActorRuns` if the running code is in a turn of that same actor; otherwise None.
+
+        The code must then use the runs directly, since a call of its own actor would wait for itself.
+        """
         turn = current_turn.get()
         context = None if turn is None or turn.instance is None else turn.instance.context
         if context is not None and context.reference == self.reference and context._way() is self.caller:
@@ -145,19 +163,21 @@ class Target:
         return None
 
     def keyed_id(self, run_id: str | None, arguments: str) -> str:
-        """Return the id of the call that starts a run under the proxy's idempotency key; empty: it has none."""
+        """Return the id of the call that starts a run under the proxy's idempotency key, or "" without such a key."""
         return self.key and start_id(keyed_id(self.key, "", "[]"), self.method.name, run_id, arguments)
 
     def describe(self, run_id: str) -> str:
-        """Return what errors call a run."""
+        """Return the words for a run in error messages: its id, its actor and its workflow."""
         return f"run {quote(run_id)!r} of {quote(str(self.reference))}.{self.method.name}"
 
     async def start(self, run_id: str | None, arguments: str, call_id: str = "", *, waits: bool = False) -> RunView:
-        """Start a run, unless there is a run of this id.
+        """Start a run, unless a run with this id exists, and return the run's current state.
 
         Args:
-            call_id: that of an idempotency key.
-            waits: for a moment, so that a short run needs no second call.
+            run_id: None lets the actor choose an id.
+            arguments: the workflow's arguments, as JSON.
+            call_id: the call id for an idempotency key, if the proxy has no key itself.
+            waits: whether the actor waits a moment for the run's end, so that a short run needs no second call.
         """
         name = f"{self.method.name}$start"
         call_id = self.keyed_id(run_id, arguments) or call_id
@@ -168,7 +188,11 @@ class Target:
     async def ask(
         self, action: Action, run_id: str, *, is_repeat: bool = False, timeout: float | None = None
     ) -> RunView:
-        """See or steer a run."""
+        """Send an action, such as STATUS or CANCEL, to a run, and return the run's current state.
+
+        Args:
+            is_repeat: whether the caller has sent this stop before, and now only waits for its effect.
+        """
         operation, args = caller_form(RunRequest(action, run_id, is_repeat=is_repeat))
         own_runs = None if action is Action.WAIT else self.own_runs()
         if own_runs is not None:
@@ -197,7 +221,15 @@ class Target:
         return self.method.read_result(parse_result(view["result"]), view.get("stamp") or BLANK)
 
     async def result_within(self, run_id: str, seconds: float | None, *, spent: float = 0.0) -> Any:
-        """Wait for a run's result. spent: the part of the seconds that has passed. Raises TimeoutError after them."""
+        """Wait for a run to end, and return its result or raise its exception.
+
+        Args:
+            seconds: the time limit, or None for no limit.
+            spent: how many of those seconds have passed already.
+
+        Raises:
+            TimeoutError: the run has not ended in time. It continues.
+        """
         limit = asyncio.timeout(None if seconds is None else seconds - spent)
         try:
             async with limit:
@@ -210,7 +242,7 @@ class Target:
         return self.result_of(view)
 
     async def end_of(self, run_id: str) -> RunView:
-        """Wait until a run has ended."""
+        """Wait until a run has ended, by repeated long calls to its actor, and return the run's final state."""
         clock = asyncio.get_running_loop().time
         seconds = _FIRST_WAIT
         early_answers = 0  # in a row
@@ -266,7 +298,7 @@ class WorkflowRun(Generic[_Result]):
             TimeoutError: the timeout has expired. The run continues.
         """
         seconds = limit_of(timeout)
-        if seconds is not None and seconds <= 0:  # the caller only looks
+        if seconds is not None and seconds <= 0:  # the caller does not want to wait
             view = await self._target.ask(Action.STATUS, self.id)
             if view["status"] in ENDED:
                 return cast(_Result, self._target.result_of(view))

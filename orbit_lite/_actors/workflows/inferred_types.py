@@ -1,4 +1,4 @@
-"""An annotation for values that come without one, as those of signals do."""
+"""Infers a type annotation from values that come without one, such as the values of signals, so they can be saved."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from orbit_lite.model._limits import DEEPEST_VALUE
 
 
 def annotation_of(values: Iterable[Any], depth: int = 0) -> Any:
-    """Return one that all these values fit. Raises SerializationError."""
+    """Return a type annotation that all these values fit. Raises SerializationError if they nest too deeply."""
     if depth > DEEPEST_VALUE:
         raise SerializationError("a value is nested too deeply, or contains itself")
     groups: dict[Any, list[Any]] = {}

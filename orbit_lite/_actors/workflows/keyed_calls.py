@@ -1,7 +1,7 @@
-"""Scheduled calls with an idempotency key. A scheduled call has no field for one, so it travels as a call of WORKFLOW.
+"""Lets a scheduled call carry an idempotency key, although the stored form of a scheduled call has no field for one.
 
-Its arguments are then `["once", id, method, arguments]`. That text is part of the stored format. The names of the
-inner arguments are a note of their list.
+The call is wrapped in a call of the system method WORKFLOW, with the arguments `["once", id, method, arguments]`. That
+text is part of the stored format. The names of the inner arguments are saved in a note on their list.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ from orbit_lite.model.messages import WORKFLOW
 
 
 def has_key(method: str, arguments: str) -> bool:
-    """Return whether a saved call stands for another one with an idempotency key."""
+    """Return whether a scheduled call is a wrapper that adds an idempotency key to another call."""
     return method == WORKFLOW and arguments.startswith('["once"')
 
 
 def without_key(call: LaterCall) -> LaterCall:
-    """Return a scheduled call without its idempotency key."""
+    """Unwrap a scheduled call that carries an idempotency key. Return any other call unchanged."""
     if not has_key(call.method, call.arguments):
         return call
     _, _, method, values = cast(Any, parse_arguments(call.arguments))
@@ -38,19 +38,23 @@ def without_key(call: LaterCall) -> LaterCall:
 
 
 def inner_names(values: list[Json]) -> Names:
-    """Return the names of the arguments inside a call with a key."""
+    """Return the parameter names that were saved with the arguments of a call inside an idempotency wrapper."""
     names = note_of(values).get("names")
     return read_names(names, len(values)) if names else ()
 
 
 def as_written(call: LaterCall) -> LaterCall:
-    """Return a scheduled call without its key and its stamps."""
+    """Return a scheduled call as the program wrote it: without its idempotency key and its arguments' type stamps."""
     call = without_key(call)
     return replace(call, arguments=split_stamps(call.arguments)[0])
 
 
 def with_key(once: str, method: str, arguments: str) -> str:
-    """Return the arguments of the call that `without_key` reads."""
+    """Wrap a call with an idempotency key, and return the wrapper's JSON arguments. `without_key` unwraps it.
+
+    Args:
+        once: the call id that stands for the idempotency key.
+    """
     values = parse_arguments(arguments)
     if names_of(values):
         values = noted([*values], {"inside": True, "names": [*names_of(values)]}, Run(ARGUMENT))

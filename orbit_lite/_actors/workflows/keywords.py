@@ -1,8 +1,8 @@
-"""Checks the keyword arguments that `step` and `launch` pass on, before anything is saved or runs.
+"""Catches wrong keyword arguments of `step` and `launch`, before anything is saved or runs.
 
-The name of an option means the option. A function gets an argument of such a name by position, or from a
-`functools.partial`. Each other keyword goes to the function, which must have a parameter for it. `launching` has the
-exception for `after` and `rerun`.
+A keyword with the name of an option, such as `timeout`, always means the option. A function can get an argument of such
+a name by position, or from a `functools.partial`. Every other keyword is forwarded to the function, which must have a
+parameter for it. `after` and `rerun` are exceptions; see `launching`.
 """
 
 from __future__ import annotations
@@ -28,17 +28,21 @@ LAUNCH_OPTIONS: Final = ("id", "queue_key", "priority", "after", "rerun")
 
 #: How alike two names must be for a message to suggest one for the other, from 0 to 1.
 _MIN_LIKENESS: Final = 0.75
-#: Decorators around a function whose own parameters count.
+#: The most decorators around a function whose parameters are checked.
 _MAX_WRAPPERS: Final = 20
 
 _BY_NAME: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
 
-#: What `_required_of` has returned. Each replay asks again.
+#: The cache of `_required_of`, which each replay calls again.
 _required: WeakKeyDictionary[FunctionType, dict[str, float]] = WeakKeyDictionary()
 
 
 def without_partial(function: Any, args: Sequence[Any]) -> tuple[Any, Sequence[Any], dict[str, Any]]:
-    """Return the function inside any `partial`, all its positional arguments, and the keywords of the `partial`."""
+    """Unwrap nested `functools.partial` objects.
+
+    Returns:
+        The inner function, the partials' positional arguments followed by `args`, and the partials' keywords.
+    """
     keywords: dict[str, Any] = {}
     while isinstance(function, partial):
         args = (*function.args, *args)
@@ -63,9 +67,9 @@ def check_keywords(
     """Raise Misuse for a keyword that neither a function nor one of its decorators takes.
 
     Args:
-        subject: begins the message, such as "step 'charge'".
-        names: the keywords that would be passed on.
-        options: the keywords that would not, of which a name may be a misspelling.
+        subject: the start of the error message, such as "step 'charge'".
+        names: the keywords that would be forwarded to the function.
+        options: the options of `step` or `launch`, to suggest for a misspelled keyword.
     """
     layers = _parameters_by_layer(function)
     if not layers:
@@ -88,12 +92,14 @@ def check_keywords(
 def check_option(
     subject: str, option: str, function: Callable[..., object], argument_count: int, names: Collection[str]
 ) -> None:
-    """Raise Misuse if the caller has set an option, and the function lacks a required argument of the same name.
+    """Raise Misuse if the caller has set an option that was probably meant as the function's own argument.
+
+    That is the case if the function has a required parameter of the option's name, and gets no value for it.
 
     Args:
-        subject: begins the message.
-        argument_count: how many arguments the function gets by position.
-        names: the keywords that it gets.
+        subject: the start of the error message.
+        argument_count: how many positional arguments the function gets.
+        names: the keywords that the function gets.
     """
     is_bound = isinstance(function, MethodType)
     plain = function.__func__ if isinstance(function, MethodType) else function
@@ -104,7 +110,7 @@ def check_option(
 
 
 def _required_of(function: FunctionType) -> dict[str, float]:
-    """Return the position of each parameter that has a name and no default. That of a keyword-only one is infinite."""
+    """Return the position of each required parameter that can be passed by name. Keyword-only ones get infinity."""
     if function not in _required:
         layers = _parameters_by_layer(function)
         parameters = layers[-1].values() if layers else ()
@@ -117,13 +123,16 @@ def _required_of(function: FunctionType) -> dict[str, float]:
 
 
 def how_to_pass(option: str, function: Callable[..., object]) -> str:
-    """Return the advice for an argument that has the name of an option."""
+    """Return the advice, for an error message, on how to give a function an argument that has an option's name."""
     name = _name_of(function)
     return f"give the `{option}` of `{name}` by position, or write functools.partial({name}, {option}=…)"
 
 
 def _parameters_by_layer(function: Callable[..., object]) -> list[Mapping[str, inspect.Parameter]]:
-    """Return the parameters of each decorator and at last of the function; nothing if Python does not know them."""
+    """Return the parameters of each wrapper around a function, outermost first, and then those of the function.
+
+    Return an empty list if Python does not know the function's signature.
+    """
     layers: list[Mapping[str, inspect.Parameter]] = []
     for _ in range(_MAX_WRAPPERS):
         inner = getattr(function, "__wrapped__", None)

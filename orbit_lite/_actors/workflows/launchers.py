@@ -1,4 +1,4 @@
-"""Who has launched a run. Its row keeps that caller's identity, and its code and steps run in that name."""
+"""Records who has launched a run, so that the run's code and steps act with that caller's identity."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ from orbit_lite._actors.runs.links import Parent
 
 
 class Launchers:
-    """For a node that does not know its callers. A node with TLS has a subclass, since actors see no transport."""
+    """Tracks the identity of each run's launcher. This base class is for nodes that do not know their callers.
+
+    It does nothing. A node with TLS uses a subclass, since the actor system knows nothing of the transport.
+    """
 
     async def of_new_run(self, parent: Parent | None) -> str:
-        """Return `RunRow.launcher` for a run that the running code starts."""
+        """Return the identity to save as the launcher of a run that the running code starts, or "" if it is unknown."""
         return ""
 
     def enter(self, launcher: str) -> None:

@@ -24,11 +24,11 @@ from orbit_lite.errors import ParseError
 
 @dataclass(frozen=True, slots=True)
 class Launch:
-    """A run that a caller asks for.
+    """A checked request to start a workflow run.
 
     Attributes:
-        run_id: None for a new id.
-        arguments: as JSON.
+        run_id: the run's id, or None to let the actor choose one.
+        arguments: the workflow's arguments, as JSON.
     """
 
     target: Target
@@ -51,7 +51,7 @@ class Launch:
 def launch_of(
     workflow: Any, args: Sequence[Any], named: Mapping[str, Any], *, run_id: object, queue_key: object, priority: object
 ) -> Launch:
-    """Return the run that the arguments of `launch` ask for. Raises OrbitError."""
+    """Check the arguments of `launch`, and return them as a request to start a run. Raises OrbitError."""
     workflow, args, keywords = without_partial(workflow, args)
     target = target_of(workflow)
     options = {}
@@ -72,7 +72,10 @@ def launch_of(
 
 
 def _takes_keyword(workflow: Method, name: str, argument_count: int) -> bool:
-    """Return whether a keyword is an argument. It then wins over an option that release 0.4.0 did not have."""
+    """Return whether a workflow has a parameter of this name that no positional argument has filled.
+
+    The keyword then goes to the workflow, even if it is the name of an option that release 0.4.0 did not have.
+    """
     parameter = signature_of(workflow.function).parameters.get(name)
     if parameter is None or parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
         return False
@@ -80,7 +83,7 @@ def _takes_keyword(workflow: Method, name: str, argument_count: int) -> bool:
 
 
 def start_options(run_id: object, *, after: Duration | datetime | None = None, rerun: object = False) -> Placement:
-    """Return the options of a launch that say when its run begins, as they travel. Raises OrbitError."""
+    """Check the options `after` and `rerun` of `launch`, and return them in their JSON form. Raises OrbitError."""
     placement = Placement()
     if isinstance(after, datetime):
         if after.utcoffset() is None:

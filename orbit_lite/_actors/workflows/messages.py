@@ -35,12 +35,14 @@ from orbit_lite.model._limits import LONGEST_RUN_ID
 
 @dataclass(slots=True)
 class Start:
-    """Start a run, unless there is one of this id.
+    """A caller's request to start a run, unless a run with this id exists.
 
     Attributes:
         run_id: None lets the actor choose an id.
-        launcher: an existing run must have been launched by the caller of this name.
-        waits: answer only after a moment, so that a short run needs no second call.
+        launcher: if set, an existing run must have been launched by the caller of this name.
+        arguments: the workflow's arguments, as JSON.
+        placement: the run's options, such as its queue key, priority and delay.
+        waits: whether to wait a moment for the run's end before answering, so that a short run needs no second call.
     """
 
     run_id: str | None
@@ -51,7 +53,7 @@ class Start:
 
 
 def parse_run_id(run_id: object) -> str:
-    """Return the text of a run's id. Raises OrbitError."""
+    """Check a run's id, which may be a text, a UUID or an integer, and return it as text. Raises OrbitError."""
     if isinstance(run_id, UUID) or type(run_id) is int:
         run_id = str(run_id)
     if not isinstance(run_id, str) or not run_id:
@@ -64,7 +66,10 @@ def parse_run_id(run_id: object) -> str:
 
 
 def start_arguments(run_id: str | None, arguments: str, placement: Placement | None, *, waits: bool) -> tuple[Any, ...]:
-    """Return the arguments of `fulfil$start`. Release 0.2.0 reads a placement as `waits`, which does no harm."""
+    """Encode a request to start a run as the arguments of the system method `<workflow>$start`.
+
+    Release 0.2.0 reads a placement as `waits`, which does no harm.
+    """
     if placement and placement.keys() & {"after", "at", "rerun"}:
         return run_id, arguments, False, placement  # release 0.4.0 must refuse these options, and not ignore them
     if placement:
@@ -73,7 +78,7 @@ def start_arguments(run_id: str | None, arguments: str, placement: Placement | N
 
 
 def parse_start(name: object, arguments: Any, option: object = False, placement: object = None) -> Start:
-    """Parse the arguments of `fulfil$start`. Raises OrbitError."""
+    """Parse the arguments of the system method `<workflow>$start`. Raises OrbitError."""
     run_id, launcher = _split_launcher(name)
     if run_id is not None:
         run_id = parse_run_id(run_id)
@@ -84,14 +89,14 @@ def parse_start(name: object, arguments: Any, option: object = False, placement:
 
 
 def caller_form(request: RunRequest) -> tuple[str, tuple[Json, ...]]:
-    """Return what follows the "$" in the name of a caller's method, and its arguments."""
+    """Encode a request about a run as a call of `<workflow>$<operation>`. Return the operation and the arguments."""
     if request.action in (Action.RETRY, Action.FORCE_RETRY):
         return "retry", (request.run_id, request.action is Action.FORCE_RETRY)
     return str(request.action), (request.run_id, True) if request.is_repeat else (request.run_id,)
 
 
 def parse_run_request(operation: str, name: object, flag: object = False) -> RunRequest:
-    """The reverse of `caller_form`. Raises OrbitError."""
+    """Parse a call of `<workflow>$<operation>`, as `caller_form` encodes it, into a request. Raises OrbitError."""
     run_id, launcher = _split_launcher(name)
     action = Action(operation)
     if action is Action.RETRY and flag is True:
@@ -110,7 +115,12 @@ def _split_launcher(name: object) -> tuple[Any, str | None]:
 
 @dataclass(slots=True)
 class StartChild:
-    """Start a child run, or retry it. key: the `keyed_id` of its start, if any."""
+    """A parent run's request to start a child run, or to retry it.
+
+    Attributes:
+        retry: how to retry the child; None for a start.
+        key: the call id for the start's idempotency key, or "" if there is none.
+    """
 
     method: str
     run_id: str
@@ -122,7 +132,7 @@ class StartChild:
 
 
 def start_child_arguments(child: ChildRun, parent: Parent, arguments: str, retry: Retry | None) -> list[Json]:
-    """Return the form of a `StartChild`."""
+    """Encode a parent's request to start or retry a child run, as the arguments of the system method WORKFLOW."""
     form: list[Any] = ["child", child.method, child.id, arguments, [*parent], False if retry is None else str(retry)]
     if child.placement:
         return [*form, child.key, child.placement]
@@ -130,19 +140,20 @@ def start_child_arguments(child: ChildRun, parent: Parent, arguments: str, retry
 
 
 class StoppedChild(NamedTuple):
-    """What a parent's stop says about the child, whose own start may still be on its way."""
+    """The workflow and the parent of a stopped child run. A stop carries them, since it may overtake the start."""
 
     method: str
     parent: Parent
 
 
 class Stop(NamedTuple):
-    """The cancellation or termination of a run.
+    """A request to cancel or terminate a run.
 
     Attributes:
+        is_repeat: whether the sender has made this request before, and now only waits for its effect.
         child: set if the run's parent stops it.
-        passed: the key of the step that held the actor, if the stop did not wait for that step.
-        came: when the stop has reached the actor, or its cause has reached the parent; 0: unknown.
+        passed: the key of the step that had locked the actor, if the stop did not wait for that step.
+        came: when the stop reached the actor, or when its cause reached the parent; 0 if unknown.
     """
 
     run_id: str
@@ -154,7 +165,11 @@ class Stop(NamedTuple):
 
 
 def stop_child_arguments(child: ChildRun, parent: Parent, action: Action, arguments: str, came: int) -> list[Json]:
-    """Return the form of a parent's `Stop`. came: 0 while a member has release 0.2.0."""
+    """Encode a parent's request to cancel or terminate a child run, as the arguments of the system method WORKFLOW.
+
+    Args:
+        came: when the cause of the stop reached the parent. It must be 0 while any member runs release 0.2.0.
+    """
     how = True if action is Action.CANCEL else "terminate"
     form: list[Json] = ["child", child.method, child.id, arguments, [*parent], how]
     return [*form, came] if came else form
@@ -162,7 +177,7 @@ def stop_child_arguments(child: ChildRun, parent: Parent, action: Action, argume
 
 @dataclass(slots=True)
 class StopMoreChildren:
-    """Go on to stop the children of a run, from the child at an index."""
+    """A request to continue stopping the children of a run, from the child at the index `first`."""
 
     run_id: str
     action: Action
@@ -171,7 +186,13 @@ class StopMoreChildren:
 
 @dataclass(slots=True)
 class FromChild:
-    """A child has ended, or wants its parent to check on it. view: None in the second case."""
+    """A child run's message to its parent: the child has ended, or wants the parent to check on it.
+
+    Attributes:
+        run_id: the id of the parent run.
+        signal: the name of the signal with which the parent waits for this child.
+        view: the child's final state, or None if the parent is only asked to check.
+    """
 
     run_id: str
     signal: str
@@ -183,7 +204,11 @@ class FromChild:
 
 @dataclass(slots=True)
 class Due:
-    """The scheduled call of a run. is_recovery: it was scheduled while the run was running."""
+    """The message that a run's scheduled call has fallen due, to wake, recover or expire the run.
+
+    Attributes:
+        is_recovery: whether the call was scheduled while the run was running.
+    """
 
     run_id: str
     is_recovery: bool
@@ -191,31 +216,31 @@ class Due:
 
 @dataclass(slots=True)
 class EmptyInbox:
-    """Give the signals in the inbox to their runs."""
+    """A request to deliver the signals that wait in an actor's inbox to their runs."""
 
 
 @dataclass(slots=True)
 class DropClaims:
-    """Free the slots of a run's calls, if the run is still paused or ended."""
+    """A request to free the queue slots that a run's calls hold, if the run is still paused or ended."""
 
     run_id: str
 
 
 @dataclass(slots=True)
 class SavedStop:
-    """The scheduled call that stands for a `Stop` has fallen due."""
+    """The message that a cancellation or termination, which was saved as a scheduled call, is due to be applied."""
 
     run_id: str
 
 
 def saved_stop_text(stop: Stop) -> str:
-    """Return the arguments of the scheduled call that stands for a stop."""
+    """Encode a cancellation or termination as the JSON arguments of the scheduled call that saves it."""
     child: Json = None if stop.child is None else [stop.child.method, [*stop.child.parent]]
     return render_arguments(["stop", stop.run_id, str(stop.action), stop.is_repeat, child, stop.passed, stop.came])
 
 
 def parse_saved_stop(text: str) -> Stop:
-    """The reverse of `saved_stop_text`."""
+    """Parse a cancellation or termination from the JSON arguments that `saved_stop_text` has written."""
     _, run_id, action, is_repeat, child, *more = json.loads(text)
     if child is not None:
         child = StoppedChild(child[0], Parent(*child[1]))
@@ -224,18 +249,18 @@ def parse_saved_stop(text: str) -> Stop:
 
 @dataclass(slots=True)
 class Receipt:
-    """The scheduled call that stands for a step's row has fallen due."""
+    """The message that a step's row, which was saved in a scheduled call (a *receipt*), is due to join its run."""
 
     run_id: str
 
 
 def receipt_text(run_id: str, row: StepRow) -> str:
-    """Return the arguments of the scheduled call that stands for a step's row."""
+    """Encode a step's row as the JSON arguments of a *receipt*, a scheduled call that carries the row to its run."""
     return render_arguments(["receipt", run_id, row.to_bytes().decode()])
 
 
 def parse_receipt(text: str) -> StepRow:
-    """Return the row in a `receipt_text`."""
+    """Parse a step's row from the JSON arguments that `receipt_text` has written."""
     _, _, row = json.loads(text)
     return StepRow.read(row.encode())
 
@@ -245,14 +270,22 @@ def parse_receipt(text: str) -> StepRow:
 
 @dataclass(slots=True)
 class WriteStep:
-    """The last call of a step's transaction, which writes the step's row. token: see `RunHost.step_writers`."""
+    """A request to write a step's row, as the last call of the step's transaction.
+
+    Attributes:
+        token: the key in `RunHost.step_writers` of the function that writes the row.
+    """
 
     token: str
 
 
 @dataclass(slots=True)
 class CallOnce:
-    """A step's call, or a scheduled call, that has an idempotency key. key: its `keyed_id`."""
+    """A request to call a method at most once for an idempotency key. Steps and scheduled calls send it.
+
+    Attributes:
+        key: the call id that stands for the idempotency key; see `keyed_id`.
+    """
 
     key: str
     method: str
@@ -261,13 +294,13 @@ class CallOnce:
 
 @dataclass(slots=True)
 class Grant:
-    """A queue gives a run its slot."""
+    """A queue's message that a waiting run has got a slot, and may begin."""
 
     ticket: Ticket
 
 
 class DueRun(NamedTuple):
-    """The run for one time of a schedule."""
+    """The run that a schedule starts for one due time: that time, the run's id, and its JSON arguments."""
 
     due: int
     id: str
@@ -276,7 +309,13 @@ class DueRun(NamedTuple):
 
 @dataclass(slots=True)
 class ScheduleProposal:
-    """A node asks to move a schedule on, and perhaps to start a run. seen: None if it has not seen the state yet."""
+    """A node's request to advance a schedule to its next time, and perhaps to start a run.
+
+    Attributes:
+        seen: the schedule's state as the node last saw it, or None if it has not seen it yet.
+        proposed: the state that the schedule should have now.
+        run: the run to start, if one is due.
+    """
 
     node: str
     method: str
@@ -304,7 +343,7 @@ Message = (
 
 
 def parse(arguments: Sequence[Any]) -> Message:
-    """Parse the arguments of WORKFLOW. Raises InvocationFailed for a form that this release does not know."""
+    """Parse the arguments of the system method WORKFLOW into a message. Raises InvocationFailed for an unknown form."""
     match arguments:
         case ["save", str(token)]:
             return WriteStep(token)
@@ -341,5 +380,8 @@ def parse(arguments: Sequence[Any]) -> Message:
 
 
 def cannot_do(operation: object) -> InvocationFailed:
-    """Return the error for a call that has no meaning here. Senders look for its words, so those must stay."""
+    """Return the error for an operation that this activation does not support.
+
+    Senders look for the words of its message, so the message must not change.
+    """
     return InvocationFailed.because(f"this activation cannot do {quote(repr(operation))}")

@@ -1,4 +1,4 @@
-"""Names the actor types that no node hosts, for the runs that wait because of that."""
+"""Explains to operators that a run cannot continue because no node hosts an actor type, a *missing* type."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _KEPT: Final = 1.0
 
 @dataclass(slots=True)
 class _Holders:
-    """The types whose runs held the slots of a queue at the last read."""
+    """A cache of the actor types whose runs held a queue's slots when the queue was last read."""
 
     types: set[str] = field(default_factory=set)
     read_at: float = -math.inf
@@ -28,13 +28,13 @@ class _Holders:
 
 
 def advice_on_missing(actor_type: str) -> str:
-    """Return what an operator can do about the open runs of a missing type."""
+    """Return the advice for an operator about the open runs of an actor type that no node hosts."""
     word = shell_word(quote(actor_type))
     return f"deploy its code, or use `orbit-lite workflows terminate --type {word}` or `orbit-lite actors rename`"
 
 
 class MissingTypes:
-    """What one actor system knows about missing types."""
+    """Finds the actor types that no node hosts, and explains why runs are stuck because of them."""
 
     def __init__(self) -> None:
         #: Returns whether any node may run actors of a type. A node sets it before it starts.
@@ -42,17 +42,20 @@ class MissingTypes:
         self._holders = defaultdict[str, _Holders](_Holders)
 
     def problem_of_type(self, actor_type: str) -> str:
-        """Return the problem of a type's open runs if it is missing, or else an empty text."""
+        """Return why an actor type's open runs cannot continue if no node hosts the type, or else ""."""
         if self.is_hosted(actor_type):
             return ""
         return f"no node hosts {quote(actor_type)}: {advice_on_missing(actor_type)}"
 
     def among(self, types: Iterable[str]) -> list[str]:
-        """Return the types that are missing, sorted."""
+        """Return those of the given actor types that no node hosts, sorted."""
         return sorted(name for name in types if not self.is_hosted(name))
 
     async def problem_of_queue(self, records: Records, queue: str) -> str:
-        """Return the problem of a queue's waiting runs, if a missing type holds a slot. Raises OrbitError."""
+        """Return why a queue's runs wait, if a run of a type that no node hosts holds a slot; or else "".
+
+        Raises OrbitError if the queue cannot be read.
+        """
         now = asyncio.get_running_loop().time
         holders = self._holders[queue]
         async with holders.lock:

@@ -1,7 +1,6 @@
-"""The users' side of a workflow's code: `ActorContext.step`, `sleep`, `wait` and their kin.
+"""Implements what a workflow's code calls: `ActorContext.step`, `sleep`, `wait` and the related methods.
 
-These functions check what the code has given them, look at its proxies and its actor, and turn that into requests of
-the running replay.
+These functions check their arguments, decide where a step runs, and create the requests of the running replay.
 """
 
 from __future__ import annotations
@@ -68,14 +67,14 @@ from orbit_lite.model.messages import WORKFLOW
 
 #: The places at which a step is a transaction.
 _TRANSACTIONS: Final = (Place.CALL, Place.TRANSACTION)
-#: Those of a function that is no `partial`.
+#: The preset keywords of a function that is no `partial`.
 _NO_KEYWORDS: Final[Mapping[str, Any]] = {}
 #: The `Request.function` for a job. It adds nothing to the step's data, so the job's function may be renamed.
 _ANY_JOB: Final[Any] = object()
 
 
 class _Requested(Pending[Any]):
-    """What `step`, `sleep` and `wait` return. It refuses every use but `await`, and notices if it gets none."""
+    """The awaitable that `step`, `sleep` and `wait` return. It refuses other uses, and notices a missing `await`."""
 
     __slots__ = ("_maker", "_request")
 
@@ -90,7 +89,10 @@ class _Requested(Pending[Any]):
 
     @property
     def _orbit_serial(self) -> int:
-        """The loop asks for it, to name the task that `asyncio.as_completed` starts. Plain names are refused here."""
+        """The request's serial number, by which the loop names the task that `asyncio.as_completed` starts for it.
+
+        The name has an underscore because this class refuses access to public attributes.
+        """
         return self._request.serial
 
     def __del__(self) -> None:
@@ -107,7 +109,11 @@ async def _outcome(maker: RequestMaker, request: Request) -> Any:
 
 
 def _check_name(name: object, what: str) -> str:
-    """Return the name of a step, a signal or a patch. Raises OrbitError."""
+    """Check and return the name of a step, a signal or a patch. Raises OrbitError.
+
+    Args:
+        what: "step", "signal" or "patch", for the error message.
+    """
     if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or "\0" in name:
         raise Misuse(
             f"the first argument is the {what}'s name, of 1 to {LONGEST_NAME} characters: got {quote(repr(name))}"
@@ -118,7 +124,7 @@ def _check_name(name: object, what: str) -> str:
 
 
 def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
-    """See `ActorContext.sleep`."""
+    """Return an awaitable for a durable sleep of the running workflow. This implements `ActorContext.sleep`."""
     replay = running_replay("sleep")
     due = first_time(replay.timeline.now, seconds_of(duration, "duration"), None, "")
     request = replay.maker.make(StepKind.SLEEP, "sleep")
@@ -127,7 +133,7 @@ def sleep(duration: Duration) -> Coroutine[Any, Any, None]:
 
 
 def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any, Any, Any]:
-    """See `ActorContext.wait`."""
+    """Return an awaitable for the value of a signal to the running workflow. This implements `ActorContext.wait`."""
     replay = running_replay("wait")
     form = form_of(annotation)
     seconds = limit_of(timeout)
@@ -141,7 +147,7 @@ def wait(name: str, timeout: Duration | None, annotation: Any) -> Coroutine[Any,
 
 
 def signal(name: str, value: object, run: str, annotation: Any) -> Signal:
-    """Return what `ActorContext.signal` sends. Raises OrbitError."""
+    """Check and encode the name and the value that `ActorContext.signal` sends to runs. Raises OrbitError."""
     name = _check_name(name, "signal")
     what = f"the value of the signal {quote(name)!r}"
     if annotation is None and type(value) in (list, tuple, dict):
@@ -154,7 +160,7 @@ def signal(name: str, value: object, run: str, annotation: Any) -> Signal:
 
 
 def start_over(args: Sequence[object], keywords: Mapping[str, object]) -> NoReturn:
-    """See `ActorContext.start_over`."""
+    """Unwind the running workflow, so that it begins again with new arguments; see `ActorContext.start_over`."""
     replay = running_replay("start_over")
     if asyncio.current_task() is not replay.main:
         raise Misuse("`self.context.start_over` works only in the workflow's own task")
@@ -162,19 +168,25 @@ def start_over(args: Sequence[object], keywords: Mapping[str, object]) -> NoRetu
 
 
 def patched(name: str) -> bool:
-    """See `ActorContext.patched`."""
+    """Return whether the running workflow takes the new code path of a patch; see `ActorContext.patched`."""
     replay = running_replay("patched")
     return replay.patches.applies(_check_name(name, "patch"), replay.loop.branch)
 
 
 def new_uuid() -> uuid.UUID:
-    """See `ActorContext.uuid`."""
+    """Return a uuid that is the same in each replay, or a random one outside a workflow's own code.
+
+    This implements `ActorContext.uuid`.
+    """
     replay = current_replay()
     return uuid.uuid4() if replay is None else replay.uuids.make(replay.loop.branch.name)
 
 
 def run_id(turns: Turns | None) -> str:
-    """See `ActorContext.run_id`."""
+    """Return the id of the run to which the running code belongs. Raises Misuse outside this actor's workflows.
+
+    This implements `ActorContext.run_id`.
+    """
     if turns is None or current_workflow.get() is not turns:
         raise Misuse("`self.context.run_id` works only in a workflow of this actor, and in its steps")
     return current_run_id.get()
@@ -197,7 +209,10 @@ def step(
     queue_key: object,
     priority: object,
 ) -> Coroutine[Any, Any, Any]:
-    """See `ActorContext.step`."""
+    """Check a step of the running workflow, create its request, and return an awaitable for its result.
+
+    This implements `ActorContext.step`, which describes the arguments.
+    """
     replay = running_replay("step")
     name = _check_name(name, "step")
     keywords = named
@@ -258,7 +273,7 @@ def step(
 def _check_call(
     name: str, place: Place, call: partial[Any], named: Mapping[str, Any], *, retries: int, timeout: float | None
 ) -> None:
-    """Raise Misuse if a step's keywords cannot be meant as they would be taken.
+    """Raise Misuse if a step has a keyword that its function does not take, or an option meant for that function.
 
     Args:
         call: the step's function with all its other arguments.
@@ -277,12 +292,12 @@ def _check_call(
 
 
 def _transact_with(transact: Callable[..., Any], function: Any, /, *args: Any, **keywords: Any) -> Any:
-    """Give keywords to the function of a transaction, and not to `transact`."""
+    """Call `transact` for a function, and pass the keywords to that function instead of to `transact`."""
     return transact(partial(function, **keywords), *args)
 
 
 def _check_function(name: str, function: Any) -> bool:
-    """Return whether a step's function is an `async def`. Raises Misuse if it is no function for a step."""
+    """Return whether a step's function is an `async def`. Raises Misuse if it is a generator or not callable."""
     if inspect.iscoroutinefunction(function):
         return True
     if callable(function) and not inspect.isasyncgenfunction(function) and not inspect.isgeneratorfunction(function):
@@ -308,7 +323,10 @@ def _place_of(function: Any, context: Any, instance: object) -> Place:
 
 
 def _form_of_step(name: str, function: Any) -> Form | None:
-    """Return the form of a function's result. Raises Misuse."""
+    """Return the converter between a step's result and JSON, by the function's annotation; None for plain JSON.
+
+    Raises Misuse if results of that type cannot be saved.
+    """
     if getattr(function, "__qualname__", "") == "ActorRef.invoke":
         return None
     try:
@@ -320,7 +338,11 @@ def _form_of_step(name: str, function: Any) -> Form | None:
 def _bind(
     place: Place, function: Any, args: Sequence[Any], keywords: dict[str, Any], instance: object
 ) -> tuple[Callable[[], Any], AddressableReference | None]:
-    """Return `Step.call` and `Step.callee`."""
+    """Bind a step's function to its arguments, so that each attempt gets fresh copies of them.
+
+    Returns:
+        A function that makes one attempt; and the actor that the step calls, or None.
+    """
     callee = None
     if place is Place.CALL:
         owner = with_wrapped_caller(function.__self__, _StepCaller)
@@ -347,7 +369,12 @@ def _describe(
     *,
     start: Launch | None,
 ) -> None:
-    """Set the digests by which a step finds its row. start: the run that the step launches, if any."""
+    """Fill in the digests of a step's arguments and data, by which a replay finds the step's saved row.
+
+    Args:
+        instance: the actor that runs the workflow.
+        start: the run that the step launches, if any.
+    """
     history = replay.history
     function = request.function
     plain = plain_text(args, keywords)
@@ -375,7 +402,10 @@ def _describe(
 
 
 def _held_by(instance: object) -> dict[int, object]:
-    """Return an actor and its attributes, by id. They are opaque: a client, or a fake of it, may be a dataclass."""
+    """Return an actor and its attributes by id, as the objects that a step must neither copy nor compare.
+
+    They need this exception because a client, or a fake of it, may be a dataclass.
+    """
     attributes = list(getattr(instance, "__dict__", {}).values())
     return {id(value): value for value in (instance, *attributes)}
 
@@ -386,7 +416,11 @@ def _held_by(instance: object) -> dict[int, object]:
 async def launch(
     context: Any, workflow: Any, args: Sequence[Any], named: dict[str, Any], start: Launch
 ) -> WorkflowRun[Any]:
-    """See `ActorContext.launch`. start: what `launch_of` has made of the other arguments."""
+    """Launch another run as a step of the running workflow, and return its handle; see `ActorContext.launch`.
+
+    Args:
+        start: the checked request that `launch_of` has made from the other arguments.
+    """
     replay = running_replay("launch")
     work = _step_for(start, context)
     function, args, preset = without_partial(workflow, args)
@@ -406,7 +440,7 @@ def _launch_in(args: Sequence[Any], keywords: dict[str, Any]) -> Launch:
 
 
 def _step_for(start: Launch, context: Any) -> Step:
-    """Return the work that creates a run in the commit that saves the step. So it happens once, whatever its id."""
+    """Return a step that creates a run in the commit that saves the step, and so only once, whatever the run's id."""
     target = start.target
     if target.caller is not context._way():
         raise Misuse("a workflow launches only workflows of `self` and of `self.context.actor(…)`")
@@ -426,7 +460,12 @@ async def _handle_of(start: Launch, run_id: Awaitable[str]) -> WorkflowRun[Any]:
 
 
 async def launch_job(context: Any, start: Launch, args: Sequence[Any], keywords: dict[str, Any]) -> WorkflowRun[Any]:
-    """Launch a job as a step. args, keywords: tell the step from others. A replay gets the id that was saved."""
+    """Launch a job as a step of the running workflow, and return its handle. A replay gets the saved id of the job.
+
+    Args:
+        args: the job's positional arguments, which tell this step from others.
+        keywords: the job's keyword arguments, likewise.
+    """
     replay = running_replay("launch")
     target = start.target
     request = replay.maker.make(StepKind.STEP, f"launch {target.reference.addressable_type}"[:LONGEST_NAME])
@@ -438,7 +477,7 @@ async def launch_job(context: Any, start: Launch, args: Sequence[Any], keywords:
 
 
 def child_job(context: Any, target: Target, args: Sequence[Any], keywords: dict[str, Any]) -> Coroutine[Any, Any, Any]:
-    """Run a job as a child, in a step that has the job's name."""
+    """Return an awaitable that runs a job as a child of the running workflow, in a step that has the job's name."""
     replay = running_replay("step")
     arguments = check_size(arguments_for(target.method, args, keywords, is_saved=True), "the arguments of a run")
     request = replay.maker.make(StepKind.CHILD, target.reference.addressable_type)
@@ -455,19 +494,20 @@ def child_job(context: Any, target: Target, args: Sequence[Any], keywords: dict[
 class _Refusal(enum.Enum):
     """Why an actor has not taken a step's call with an idempotency key."""
 
-    #: It has not refused: its method has failed.
+    #: The actor has not refused: its method has failed.
     NONE = enum.auto()
-    #: It is not durable, so it cannot keep a key.
+    #: The actor is not durable, so it cannot save a key.
     NOT_DURABLE = enum.auto()
     #: Its node has a release that does not know the operation "once".
     EARLIER_RELEASE = enum.auto()
 
 
 def _refusal_in(error: InvocationFailed) -> _Refusal:
-    """Parse the failure of the operation "once".
+    """Return why an actor has refused a step's call with an idempotency key, or NONE if its method has failed.
 
-    An earlier release says only in its message that the operation failed and not the method, and that it does not know
-    the operation. So the name at the start of the message, and the words "cannot do", are a part of the wire form.
+    An earlier release says only in its message that the operation "once" has failed and not the method, and that it
+    does not know the operation. So the name at the start of the message, and the words "cannot do", are a part of the
+    wire format.
     """
     if not error.message.startswith(WORKFLOW):
         return _Refusal.NONE
@@ -480,7 +520,11 @@ def _refusal_in(error: InvocationFailed) -> _Refusal:
 
 @dataclass(slots=True)
 class _StepCaller:
-    """Makes the call that is a step: with the step's time limit, and with its key although it is in a transaction."""
+    """Wraps a node or client for a step that calls an actor.
+
+    It gives the call a default timeout that outlasts the step, and sends an idempotency key in a form that works inside
+    the step's transaction.
+    """
 
     caller: ActorCaller
 

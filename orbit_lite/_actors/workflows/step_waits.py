@@ -1,4 +1,4 @@
-"""Lets a step lend its run's slots in queues while it waits, so that the runs for which it waits can begin."""
+"""Lets a waiting step lend its run's queue slots to the runs that it waits for, so that those runs can begin."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from orbit_lite._actors.system_methods import SystemMethods
 from orbit_lite.model import AddressableReference, JsonText
 from orbit_lite.model.messages import WORKFLOW
 
-#: How the lower floors treat the methods that `workflow_calls` adds.
+#: How the lower layers of the actor system treat the methods that `workflow_calls` adds.
 SYSTEM_METHODS = SystemMethods(
     driving=frozenset([WORKFLOW]), waiting=("$wait",), starting=("$start",), stopping=("$cancel", "$terminate")
 )
@@ -24,7 +24,7 @@ _Send: TypeAlias = Callable[..., Awaitable[JsonText]]
 
 
 class StepWaits(Waits):
-    """The calls of one attempt at a step."""
+    """Tracks the actor calls of one attempt at a step, and lends the run's queue slots while the calls wait."""
 
     #: `activation.lending.keep_lending` for the step's run; None: it has no slots.
     lend: Callable[[Awaited], Future[None]] | None = None
@@ -32,8 +32,12 @@ class StepWaits(Waits):
     on_key_read: Callable[[], None] | None = None
 
     def send(self, call: ActorCall, send: _Send, timeout: float) -> Coroutine[Any, Any, JsonText]:
-        """See `Waits`. A caller that awaits a run lends by itself, and a transaction cannot await one."""
-        note_key_read()  # no reply says whether an actor on another node has
+        """Send a step's call, and lend the run's queue slots to any run that the call waits for.
+
+        A call that only awaits a run is sent as it is, since its caller lends the slots. So is a call in a transaction,
+        which cannot await a run.
+        """
+        note_key_read()  # no reply says whether an actor on another node has read the key
         if self.lend is None or call.transaction or SYSTEM_METHODS.only_waits(call.method):
             return super().send(call, send, timeout)
         return self._send_lending(call, send, timeout)
@@ -43,7 +47,7 @@ class StepWaits(Waits):
             return await super().send(call, send, timeout)
 
     def close(self) -> None:
-        """See `Waits`."""
+        """Note that the attempt has ended: stop lending slots, and stop recording reads of the `step_key()`."""
         self.lend = None
         self.on_key_read = None
         super().close()
@@ -59,7 +63,10 @@ def note_key_read() -> None:
 
 @contextmanager
 def lending(awaited: Awaited) -> Iterator[None]:
-    """In a step, share its run's slots with what it awaits."""
+    """Inside the `with` block, lend the current step's queue slots to the run or call that the step awaits.
+
+    Outside a step, or if the run holds no slots, this does nothing.
+    """
     waits = current_waits.get()
     if not isinstance(waits, StepWaits) or waits.lend is None:
         yield

@@ -1,6 +1,7 @@
-"""Waits until the cancellation or termination of a run has reached all its descendants.
+"""Waits until the *stop* of a run, its cancellation or termination, has reached all its descendants.
 
-They hear of it only once it is saved. So a method, step or transaction that stops a run waits after its own commit.
+The descendants hear of a stop only once it is saved. So a method, step or transaction that stops a run waits after its
+own commit.
 """
 
 from __future__ import annotations
@@ -20,8 +21,8 @@ from orbit_lite.errors import Executed, OrbitError, RunNotFound, TimeoutError, q
 from orbit_lite.model import AddressableReference, ChangeSet
 from orbit_lite.model.messages import WORKFLOW
 
-#: With an action and a run's id, it names a scheduled call that never exists. An actor that stops a run in a
-#: transaction cancels that call: so the coordinator learns of it, on any node, and only if it is not rolled back.
+#: The prefix of the name of a scheduled call that never exists; an action and a run's id follow. An actor that stops a
+#: run in a transaction cancels that call. So the coordinator learns of the stop, on any node, unless it is rolled back.
 STOPPED: Final = "workflow stopped "
 #: Seconds for a stop to reach all descendants, by default.
 _DEFAULT_TIMEOUT: Final = 300.0
@@ -33,12 +34,12 @@ Ask = Callable[..., Awaitable[Any]]
 
 
 def stopped_name(action: Action, run_id: str) -> str:
-    """Return the name that a transaction cancels if it stops a run; see STOPPED."""
+    """Return the name of the fictitious scheduled call that a transaction cancels to announce that it stops a run."""
     return f"{STOPPED}{action} {run_id}"
 
 
 def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action, run_id: str) -> Ask:
-    """Return the function that makes a request in the name of a node, for a run of any workflow."""
+    """Return a function that sends an action to a run with the node's own authority, without the workflow's name."""
 
     def ask(*, is_repeat: bool = False) -> Awaitable[Any]:
         return system.invoke(actor, WORKFLOW, operator_arguments(RunRequest(action, run_id, is_repeat=is_repeat)))
@@ -47,7 +48,12 @@ def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action
 
 
 async def stop_run(ask: Ask, timeout: float | None) -> None:
-    """Make a request that may stop a run, and repeat it until the stop has reached all descendants."""
+    """Send a request that may cancel or terminate a run, and wait until the stop has reached all its descendants.
+
+    Args:
+        ask: sends the request, and returns the run's state.
+        timeout: the most seconds to wait, or None for the default.
+    """
     deadline = asyncio.get_running_loop().time() + (timeout or _DEFAULT_TIMEOUT)
     view = await ask()
     if view.get("is_spreading"):
@@ -55,7 +61,11 @@ async def stop_run(ask: Ask, timeout: float | None) -> None:
 
 
 def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float], Awaitable[None]]]:
-    """Return `Run.afterwards` for a transaction."""
+    """Return one function for each run that a committed transaction has stopped.
+
+    Each function takes a deadline, and waits until the stop has reached the run's descendants. The transaction calls
+    them after its commit, as its `Run.afterwards`.
+    """
     waits: list[Callable[[float], Awaitable[None]]] = []
     for change in committed.changes:
         for name in change.cancelled:
@@ -66,7 +76,13 @@ def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float
 
 
 async def _wait(ask: Ask, run_id: str, deadline: float) -> None:
-    """Repeat a stop until it has spread. Raises TimeoutError, early enough for a caller to hear that it is saved."""
+    """Repeat the request to stop a run until the stop has reached all the run's descendants.
+
+    Inside a turn, or a call that has locked actors, the wait is postponed until that call has committed.
+
+    Raises:
+        TimeoutError: shortly before the deadline, so that the caller still hears that the stop is saved.
+    """
     call = current_call.get()
     turn = current_turn.get()
     is_in_turn = turn is not None and turn.instance is not None

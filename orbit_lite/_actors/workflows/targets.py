@@ -22,7 +22,7 @@ _METHOD = "__orbit_method__"
 
 
 def make_stub(method: Method) -> Callable[..., Any]:
-    """Return a proxy's stub for a workflow. It starts a run, and waits for its result."""
+    """Return the proxy method for a workflow. Calling that method starts a run, and waits for the run's result."""
 
     @wraps(method.function)
     def call(self: Proxy, /, *args: Any, **named: Any) -> Coroutine[Any, Any, Any]:
@@ -34,7 +34,10 @@ def make_stub(method: Method) -> Callable[..., Any]:
 
 
 def target_of(function: Any) -> Target:
-    """Return the workflow that a method of a proxy, or of a hosted actor, stands for. Raises TypeError."""
+    """Return the actor and the workflow that a bound method of a proxy, or of a hosted actor, refers to.
+
+    Raises Misuse, a TypeError, if the function is no such method.
+    """
     is_workflow = getattr(function, MAKE_STUB, None) is make_stub
     owner = getattr(function, "__self__", None)
     if is_workflow and not isinstance(owner, Proxy):
@@ -51,7 +54,7 @@ def target_of(function: Any) -> Target:
 
 
 def class_target(function: Any, caller: ActorCaller) -> Target:
-    """Like `target_of`, for the method of a class. Its reference has no key."""
+    """Return the workflow that an unbound method such as `Order.fulfil` refers to. The target's actor has no key."""
     actor_type = definition_of(getattr(function, OWNER, object))
     if actor_type is None:
         raise Misuse("give a method with @workflow of an actor's class: runs(Order.fulfil)")

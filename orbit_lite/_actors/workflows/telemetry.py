@@ -1,8 +1,8 @@
-"""Metrics and spans of runs and their steps.
+"""Reports the metrics and tracing spans of workflow runs and their steps.
 
 A run outlives processes, and a span is exported only when it ends. So a run begins with a span `start`, which ends at
-once, below the request or the parent that has caused the run. That span is saved with the run, and each node puts its
-spans below it.
+once, as a child of the request or the parent run that has caused the run. That span is saved with the run, and each
+node makes its own spans children of it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _STEPS = "orbit_workflow_step_duration_seconds"
 
 
 class _Timer:
-    """Counts an attempt that begins now, with its duration and its error."""
+    """A context manager that records the duration and the error of one attempt at a step, from its creation on."""
 
     def __init__(self, attempts: CallStats, workflow: str) -> None:
         self._stats, self._began = attempts.method(workflow), time.perf_counter()
@@ -45,7 +45,11 @@ def _both(outer: AbstractContextManager[object], inner: AbstractContextManager[o
 
 
 class Telemetry:
-    """ratio: the fraction of runs that are traced; None: tracing is off."""
+    """Collects the metrics of the workflow runs on one event loop, and creates their spans.
+
+    Args:
+        ratio: the fraction of runs that are traced, or None if tracing is off.
+    """
 
     def __init__(self, ratio: float | None) -> None:
         self.is_tracing = ratio is not None
@@ -54,7 +58,7 @@ class Telemetry:
         self._attempts = CallStats()  # by workflow: the names of steps may hold data
 
     def run_changed(self, reference: AddressableReference, run: RunRow) -> None:
-        """Note that a run has started, paused or ended."""
+        """Count that a run has started, paused or ended. For a pause or an end, also emit the run's span."""
         name = f"{reference.addressable_type}.{run.method}"
         self._changes[name, run.status] += 1
         if run.status != "running" and (trace := self._trace_of(reference, run)) is not None:
@@ -65,20 +69,24 @@ class Telemetry:
                     tracing.fail(span, run.status)
 
     def attempt(self, reference: AddressableReference, run: RunRow, name: str) -> AbstractContextManager[object]:
-        """Return a context for one attempt of a step."""
+        """Return a context manager that times one attempt at a step, and traces it if the run is traced."""
         timer = _Timer(self._attempts, f"{reference.addressable_type}.{run.method}")
         if (trace := self._trace_of(reference, run)) is None:
             return timer
         return _both(timer, tracing.span(f"step {name}", _attributes(reference, run), context=trace))
 
     def note_start(self, reference: AddressableReference, run: RunRow, parent_trace: str) -> None:
-        """Give a new run its trace, if any. parent_trace: the `RunRow.trace` of its parent."""
+        """Begin the trace of a new run, if the request or the parent that starts it is traced, or the run is sampled.
+
+        Args:
+            parent_trace: the `RunRow.trace` of the run's parent, or "".
+        """
         cause = tracing.moment_of(parent_trace) if parent_trace else tracing.recorded_moment()
         if cause is not None or self._is_drawn(run):
             self._begin_trace(reference, run, cause)
 
     def note_repeated_start(self, reference: AddressableReference, run: RunRow) -> None:
-        """Lead the trace of a request to the run that an earlier request has started."""
+        """Link the current request's trace to the trace of a run that an earlier request has already started."""
         if not self.is_tracing or tracing.recorded_moment() is None:
             return
         links = [tracing.start().trace.Link(tracing.span_context_of(run.trace))] if run.trace else []
@@ -86,7 +94,7 @@ class Telemetry:
             pass
 
     def _is_drawn(self, run: RunRow) -> bool:
-        """Return whether a run is among the `ratio` of all runs. Each node comes to the same answer."""
+        """Return whether a run is sampled for tracing. This depends on the run's uid, so all nodes agree."""
         return int(run.uid, 16) < self._ratio * (1 << 64)
 
     def _begin_trace(self, reference: AddressableReference, run: RunRow, cause: tracing.Moment | None) -> None:
@@ -103,7 +111,7 @@ class Telemetry:
         return tracing.moment_of(run.trace) if run.trace else None
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what the runs of this event loop have done."""
+        """Yield the metrics of this event loop's runs: how many have started and ended, and the durations of steps."""
         for (name, status), count in sorted(self._changes.items()):
             if status in ENDED:
                 yield Sample("orbit_workflow_runs_ended_total", count, {"workflow": name, "status": status})

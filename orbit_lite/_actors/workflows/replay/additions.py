@@ -1,6 +1,6 @@
-"""Keeps track of added requests: those that changed code makes before saved rows, and that have no row themselves.
+"""Tracks added requests: the new steps, waits and timers that changed code asks for before rows that are saved.
 
-Such a request may run only once `proof` has shown that the code reaches the saved rows whatever it returns.
+An added request may run only after `proof` has shown that the code reaches the saved rows whatever the request returns.
 """
 
 from __future__ import annotations
@@ -14,21 +14,24 @@ from orbit_lite._actors.workflows.replay.tasks.branches import is_nested
 
 
 class Additions:
-    """What is known of the added requests of one replay."""
+    """Records which added requests of one replay may run, and which of them have failed."""
 
     def __init__(self) -> None:
-        #: The names of those that may run.
+        #: The names of the added requests that may run.
         self.proven: set[str] = set()
         #: The rows of the added steps that have failed, and from which the code has not gone on.
         self.failed: list[StepRow] = []
 
     def note_saved(self, row: StepRow) -> None:
-        """Note a new outcome. Anything but None may lead the code where no trial has been."""
+        """Note a newly saved outcome, and revoke all proofs unless its result is None.
+
+        Any other result may lead the code down a path that no trial has checked.
+        """
         if row.result != "null":
             self.proven.clear()
 
     def note_delivered(self, request: Request, row: StepRow) -> None:
-        """Keep `failed` up to date for an outcome that the code gets."""
+        """Update the list `failed` when the code receives the outcome of a request."""
         if row.kind is StepKind.SLEEP:
             return
         self.failed = [
@@ -41,5 +44,5 @@ class Additions:
 
 
 def may_lead_on(pending: Iterable[Request]) -> bool:
-    """Return whether the requests of a replay that is behind may lead to further rows. A time limit does not."""
+    """Return whether any pending request may lead the code to further saved rows. The timer of a timeout cannot."""
     return any(request.target != LIMIT for request in pending)

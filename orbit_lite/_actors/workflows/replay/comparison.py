@@ -1,15 +1,15 @@
-"""Decides what follows when a step's objects hold other data in a replay than its row has saved.
+"""Decides what happens when a replayed step's objects hold other data than the step's row has saved.
 
-A changed setting cannot be told from a changed batch size, so facts about the run decide. Usually the step keeps its
-outcome, and the log gets a warning. Three facts raise a doubt instead:
+A harmless change, such as a new setting, looks the same as a harmful change, such as a new batch size. So facts about
+the run decide. Usually the step keeps its outcome, and the log gets a warning. Three facts raise a *doubt* instead:
 
     ORDER    another step of that name has the row's data, so the steps come in another order
     DEPLOY   the program has been deployed since the row was saved, and the name repeats in the run
     SPARE    the row is left from the cleanup before a forced retry, so this may be another step
 
-While there is a doubt, the run does nothing. `proof` replays it again. If the data differ again, they hold a time, a
-random value or a client's state, and say nothing about which step it is. Otherwise ORDER and DEPLOY pause the run, and
-with SPARE the step runs.
+While there is a doubt, the run does nothing, and `proof` replays it again. If the data differ again, they hold a time,
+a random value or a client's state, and do not identify the step. Otherwise ORDER and DEPLOY pause the run, and with
+SPARE the step runs.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from orbit_lite._actors.workflows.replay.requests import Request, named
 
 
 class Reason(enum.Enum):
-    """See the table above."""
+    """Why a saved row may belong to another step than the step that has matched it. The module lists the cases."""
 
     ORDER = enum.auto()
     DEPLOY = enum.auto()
@@ -34,7 +34,7 @@ class Reason(enum.Enum):
 
 
 class Doubt(NamedTuple):
-    """A row that may not be the row of this request."""
+    """A suspicion that a saved row belongs to another step than `request`, because their data differ."""
 
     reason: Reason
     request: Request
@@ -42,7 +42,7 @@ class Doubt(NamedTuple):
 
     @property
     def mismatch(self) -> Mismatch:
-        """Why the run pauses."""
+        """The mismatch with which the run pauses if this doubt is confirmed."""
         step = named(self.row.kind, self.row.name, self.row.count)
         if self.reason is Reason.ORDER:
             return Mismatch(
@@ -58,13 +58,13 @@ class Doubt(NamedTuple):
 
 
 class Comparison:
-    """Compares the steps of one replay with their rows.
+    """Compares the data of each step in one replay with the data in the step's saved row.
 
     Attributes:
-        asked: by name, the data of all steps that the code has asked for, in order.
-        differences: the steps that have taken a row with other data, each with that row.
-        suspects: the names of those steps, and of steps that have taken the row of another task.
-        deployed: by name, the first difference from a row that another program has saved.
+        asked: by step name, the data digests of all steps that the code has asked for, in order.
+        differences: the steps that have matched a row with other data, each with that row.
+        suspects: the names of the steps in `differences`, and of the steps that have matched a row of another task.
+        deployed: by step name, the first difference from a row that was saved before a deploy.
     """
 
     def __init__(self, history: History) -> None:
@@ -80,7 +80,7 @@ class Comparison:
         self._repeated: dict[str, Doubt] = {}
 
     def note(self, requests: list[Request], rows: dict[Request, StepRow]) -> None:
-        """Note the requests that the code has made together, and the rows that they have taken."""
+        """Compare the data of new requests with the saved rows that they have matched, and record the differences."""
         unmatched = []
         for request in requests:
             if request.function is None:
@@ -101,7 +101,7 @@ class Comparison:
                 self._check_order(request, rows.get(request))
 
     def is_repeated(self, name: str) -> bool:
-        """Return whether the run has saved two steps of a name, or the code has asked for two."""
+        """Return whether the run has saved several steps of this name, or the code has asked for several."""
         return self._saved[name] > 1 or len(self.asked[name]) > 1
 
     def _note_difference(self, request: Request, row: StepRow) -> None:
@@ -116,7 +116,7 @@ class Comparison:
             self._reordered.setdefault(row.name, Doubt(Reason.ORDER, request, row))
 
     def _is_permutation(self, request: Request, row: StepRow) -> bool:
-        """Count a difference. Return whether the steps of its name have now only exchanged their rows."""
+        """Record a difference, and return whether the steps of this name have so far only swapped rows among them."""
         counts = self._unbalanced[row.name]
         for signature, change in ((self._signature(request), 1), (self._signature(row), -1)):
             counts[signature] = counts.get(signature, 0) + change
@@ -125,11 +125,16 @@ class Comparison:
         return not counts
 
     def _check_order(self, request: Request, taken: StepRow | None) -> None:
-        """Notice a step whose data are in a row that another step has taken."""
+        """Raise a doubt about the steps' order if another step has matched the row that has this request's data.
+
+        Args:
+            taken: the row that the request has matched instead, if any.
+        """
         own_row = self._displaced.get(self._signature(request))
         if own_row is None:
             return
-        # Between saved steps alone it proves nothing: the dates of "the last three days" shift like that each night.
+        # If all the steps are saved, this proves nothing: the dates of "the last three days" shift like that each
+        # night.
         would_run = taken is None or not taken.is_outcome
         if would_run or self._history.is_deployed_since(own_row):
             self._reordered.setdefault(request.name, Doubt(Reason.ORDER, request, own_row))
@@ -144,7 +149,11 @@ class Comparison:
         return (names | self._reordered.keys()) - self._history.findings.unstable
 
     def masked_names(self) -> set[str]:
-        """Return the names of the steps that differ also outside their generated fields, which would mask that."""
+        """Return the names of the steps whose data differ from their rows even without their generated fields.
+
+        A generated field has a default factory, such as `uuid4`. It differs in every replay, which would hide the real
+        difference.
+        """
         names = set()
         for request, row in self.differences:
             if row.given_data and request.given_data != row.given_data:
@@ -155,7 +164,7 @@ class Comparison:
 
     @property
     def doubt(self) -> Doubt | None:
-        """The gravest doubt that is not settled."""
+        """The most serious doubt that is still unresolved, or None."""
         if self._reordered or self._repeated or self._history.passed_spares:
             return next(self._doubts(), None)
         return None

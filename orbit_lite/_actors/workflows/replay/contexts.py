@@ -1,4 +1,4 @@
-"""The context variables of a workflow's own code, which must use no actor, and those of its steps, which may."""
+"""Sets up context variables so that a workflow's own code cannot call actors, while its steps can."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from orbit_lite._actors.workflows.replay.tasks.loop import outside_step
 
 
 class _NoCalls:
-    """Stands in for the transaction of a workflow's code. Nodes and clients look at that before each call."""
+    """A fake transaction scope that raises Misuse on any use, so that a workflow's own code cannot call actors.
+
+    Nodes and clients look at the current transaction scope before each call.
+    """
 
     def __getattr__(self, name: str) -> NoReturn:
         raise outside_step("call actors")
@@ -30,7 +33,7 @@ def _call_workflow(declaration: object, body: Body) -> Awaitable[Any]:
 
 
 def workflow_context(turns: Turns, run_id: str) -> Context:
-    """Return a context for the code of a run of this actor, in which it can use no actor."""
+    """Return the `contextvars` context for a run's workflow code, in which calls of actors raise Misuse."""
     context = Context()
     context.run(workflow_caller.set, _call_workflow)
     context.run(current_workflow.set, turns)
@@ -40,7 +43,11 @@ def workflow_context(turns: Turns, run_id: str) -> Context:
 
 
 def step_context(variables: Context) -> Context:
-    """Return a context for an attempt at a step, with the variables of the code that awaits it."""
+    """Return the `contextvars` context for one attempt at a step, in which calls of actors are allowed again.
+
+    Args:
+        variables: the context of the workflow code that awaits the step. It is copied.
+    """
     context = variables.copy()
     context.run(workflow_caller.set, None)
     context.run(current_scope.set, None)

@@ -1,4 +1,4 @@
-"""The default arguments of a run. They are saved when it begins, so that new code does not change them."""
+"""Saves a workflow's default arguments when a run begins, so that a deploy with other defaults does not change it."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from orbit_lite.errors import OrbitError
 
 
 def defaults_of(binding: Binding) -> dict[str, Any]:
-    """Return, as JSON, the defaults that apply to a call. Those that are no values stay out."""
+    """Return the defaults of the parameters that a call leaves out, as JSON values by name.
+
+    A default that does not survive the conversion to JSON and back is omitted.
+    """
     method = binding.method
     saved = {}
     for parameter in binding.left_out:
@@ -28,7 +31,10 @@ def defaults_of(binding: Binding) -> dict[str, Any]:
 
 
 def load_defaults(binding: Binding, saved: dict[str, Any]) -> dict[str, Any]:
-    """Return the saved defaults that still apply. Raises OrbitError if a value no longer fits."""
+    """Convert a run's saved defaults back to Python values, for the parameters that the call still leaves out.
+
+    Raises OrbitError if a value no longer fits its parameter's annotation.
+    """
     names = [parameter.name for parameter in binding.left_out]
     return {name: _load(binding.method, name, saved[name]) for name in names if name in saved}
 

@@ -1,8 +1,9 @@
-"""Finds the class of a saved exception in today's code.
+"""Finds the class of a step's saved exception in the code that is deployed now.
 
-A class that is not loaded comes back as its base. That is right for a class that a step imports or creates on demand,
-since the workflow's code cannot name it. But a class that has moved would send the run into another `except` clause,
-so then the run pauses. Nothing is imported to tell the two apart.
+An exception whose class is not loaded comes back as an instance of a base class. That is right for a class that a step
+imports or creates on demand, since the workflow's code cannot name that class. But if a class has moved, its base class
+would send the run into another `except` clause, so the run pauses instead. This module tells the two cases apart
+without importing anything.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from orbit_lite._runtime.program import variables_of
 
 
 class ClassMoved(Exception):
-    """Its text completes "the step has raised"."""
+    """Raised when the class of a saved exception has moved or is gone. The message follows "the step has raised"."""
 
     def __init__(self, module: str, name: str) -> None:
         super().__init__(
@@ -27,11 +28,12 @@ class ClassMoved(Exception):
 
 
 class Reader(NamedTuple):
-    """The code that gets a saved exception.
+    """Describes the workflow code that receives a saved exception.
 
     Attributes:
-        module: that of its workflow. It stands for `__main__` where a script is imported, as by `actors check`.
-        is_same_program: there has surely been no deploy since the exception was saved.
+        module: the name of the workflow's module. It replaces `__main__` when a script is imported instead of run, as
+            `actors check` does.
+        is_same_program: whether it is certain that there has been no deploy since the exception was saved.
     """
 
     module: str
@@ -39,21 +41,27 @@ class Reader(NamedTuple):
 
 
 def importable_names(cls: type) -> list[str]:
-    """Return the names of a class and its bases that their modules have, unlike classes that a function creates."""
+    """Return the names of an exception class and of its bases, if they can be looked up in their modules.
+
+    Built-in classes, and classes that a function creates, are left out.
+    """
     bases = [base for base in cls.__mro__ if base.__module__ != "builtins"]
     return [base.__qualname__ for base in bases if _look_up(base.__module__, base.__qualname__) is base]
 
 
 def locate_classes(attributes: dict[str, Any], importable: list[str] | None, reader: Reader) -> str:
-    """Put the present name of an exception's class into its saved attributes. Raises ClassMoved.
+    """Find the class of a saved exception in today's code, and write the class's current name into `attributes`.
 
     Args:
-        attributes: as `write_exception` has them.
-        importable: its `importable_names` when it was saved; None for releases up to 0.3.0.
-        reader: the code that gets it.
+        attributes: the exception's attributes, as `write_exception` has saved them.
+        importable: the `importable_names` of the class when the exception was saved; None for releases up to 0.3.0.
+        reader: the workflow code that receives the exception.
 
     Returns:
-        The name of the exception's own class, if its module has that class.
+        The name of the exception's own class, or "" if its module does not have that class.
+
+    Raises:
+        ClassMoved: the class has moved or was removed.
     """
     classes = attributes.get(CLASSES, [])
     for index, (module, name) in enumerate(classes):
@@ -80,7 +88,7 @@ def locate_classes(attributes: dict[str, Any], importable: list[str] | None, rea
 
 
 def _is_namesake(cls: type, name: str, bases: list[list[str]]) -> bool:
-    """Return whether a class and all its bases have the saved names, in whichever modules."""
+    """Return whether an exception class and its bases have the saved names, ignoring their modules."""
     if cls.__qualname__ != name:
         return False
     own_bases = [saved_name(base)[1] for base in cls.__mro__[1:] if Exception in base.__mro__[1:]]
@@ -97,7 +105,7 @@ def _look_up(module: str, qualified_name: str) -> type | None:
 
 
 def _exists(module: str) -> bool:
-    """Return whether a module is loaded, or could be."""
+    """Return whether a module is imported or could be imported, without importing it."""
     if module in sys.modules:
         return True
     package, *inner = module.split(".")

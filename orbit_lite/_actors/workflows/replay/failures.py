@@ -1,7 +1,8 @@
-"""The exception of a step, as its workflow sees it: read from the row, the first time as in every replay.
+"""Saves a step's exception in the step's row, and rebuilds it, so that the workflow sees the same in every replay.
 
-It is saved as it would travel to a caller, with one more attribute for what only a workflow gets: its text, the
-exceptions in it, and the numbers in the objects that cannot be saved. Their texts stay out, since they may be secrets.
+The workflow gets the rebuilt exception even the first time. The saved form is the form in which an exception travels to
+a caller, plus one attribute with what only a workflow gets: the exception's text, the exceptions nested in it, and the
+numbers in the objects that cannot be saved. The texts in those objects are not saved, since they may be secrets.
 """
 
 from __future__ import annotations
@@ -18,19 +19,19 @@ from orbit_lite._actors.turns.declared import Misuse
 from orbit_lite._actors.workflows.replay.exception_classes import Reader, importable_names, locate_classes
 from orbit_lite.errors import quote
 
-#: The name of that attribute.
+#: The name of the extra attribute with what only a workflow gets.
 _MORE: Final = "__workflow__"
-#: Characters for an exception's values, and again for the exceptions in it.
+#: The most characters for an exception's values. The exceptions nested in it may take as many again.
 _MAX_SIZE: Final = 64_000
-#: Characters of its text.
+#: The most characters of an exception's text.
 _MAX_TEXT: Final = 8_000
-#: Levels of exceptions in exceptions.
+#: The most levels of nested exceptions.
 _MAX_DEPTH: Final = 6
-#: How many of its notes are saved.
+#: How many of an exception's notes are saved.
 _MAX_NOTES: Final = 10
-#: Characters of each note.
+#: The most characters of each note.
 _MAX_NOTE: Final = 1_000
-#: Characters of a row's `problem`.
+#: The most characters of a row's `problem`.
 _MAX_PROBLEM: Final = 500
 
 #: An exception as `write_exception` has it, parsed: the name of a class, the `args`, and the attributes.
@@ -43,7 +44,7 @@ _Part = _Saved | dict[str, object]
 
 
 def texts_of(error: BaseException) -> tuple[str, str]:
-    """Return an exception as the `problem` and the `error` of a StepRow."""
+    """Return a short description of an exception and its JSON form, for `StepRow.problem` and `StepRow.error`."""
     problem = quote(_with_name(type(error).__name__, _text_of(error)), _MAX_PROBLEM)
     if not isinstance(error, Exception):
         return problem, ""
@@ -61,11 +62,11 @@ def _with_name(class_name: str, text: str) -> str:
 
 
 def _write(error: Exception, outer: tuple[int, ...]) -> _Saved:
-    """Return what is saved of an exception.
+    """Convert an exception, with the exceptions nested in it, to the JSON value that its step's row saves.
 
     Args:
         error: the exception.
-        outer: the ids of the exceptions that contain it.
+        outer: the ids of the exceptions that contain `error`, to stop at cycles and at the depth limit.
     """
     path = (*outer, id(error))
     room = _MAX_SIZE
@@ -116,7 +117,10 @@ def _numbers_in(value: object) -> dict[str, object]:
 
 
 class _Unsaved:
-    """Stands for a value that was not saved. Each use raises Misuse, except that of its saved numbers."""
+    """A placeholder for an exception's value that could not be saved.
+
+    Any use raises Misuse, except reading one of the value's numeric attributes, which were saved.
+    """
 
     def __init__(self, name: str, numbers: dict[str, Any]) -> None:
         vars(self).update(numbers, _name=name)
@@ -144,16 +148,16 @@ def _not_saved(name: str) -> Misuse:
 
 
 def exception_in(row: StepRow, reader: Reader) -> BaseException:
-    """Return the exception of a failed step. Raises ClassMoved."""
+    """Rebuild the exception of a failed step from its row. Raises ClassMoved if its class has moved."""
     saved = json.loads(row.error or '["",[],{}]')
     error = _read(saved, reader) if _MORE in saved[2] else _read_old(saved, row, reader)
-    if isinstance(error, StopIteration):  # a future cannot have it
+    if isinstance(error, StopIteration):  # a future refuses StopIteration as its exception
         return RuntimeError(row.problem)
     return error
 
 
 def _read_old(saved: _Saved, row: StepRow, reader: Reader) -> BaseException:
-    """Return an exception as release 0.2.0 has shown it."""
+    """Rebuild an exception that release 0.2.0 has saved, in the form in which that release gave it to the workflow."""
     locate_classes(saved[2], None, reader)
     error = read_exception(json.dumps(saved), [Exception]) or Exception(row.problem)
     if exception_name(row) != type(error).__name__:
@@ -162,7 +166,7 @@ def _read_old(saved: _Saved, row: StepRow, reader: Reader) -> BaseException:
 
 
 def _read(saved: _Saved, reader: Reader) -> BaseException:
-    """Undo `_write`. Raises ClassMoved."""
+    """Rebuild an exception from the JSON value that `_write` has returned. Raises ClassMoved if its class has moved."""
     attributes = saved[2]
     more = attributes.pop(_MORE)
     class_name = locate_classes(attributes, more.get("importable"), reader) or more["class"]
@@ -189,7 +193,13 @@ def _read(saved: _Saved, reader: Reader) -> BaseException:
 
 
 def _restore_part(error: BaseException, class_name: str, key: str, part: _Part, reader: Reader) -> None:
-    """Put a part into an exception. Its key is the name of an attribute, or an index into `args`."""
+    """Put a nested exception, or the placeholder for an unsaved value, back into a rebuilt exception.
+
+    Args:
+        class_name: the name of the class that the step has raised. `error` may be of a base class.
+        key: the name of an attribute, or an index into `args`.
+        part: a saved exception, or the numeric attributes of an unsaved value.
+    """
     is_argument = key.isdigit()
     value: object
     if isinstance(part, list):
@@ -206,7 +216,10 @@ def _restore_part(error: BaseException, class_name: str, key: str, part: _Part, 
 
 
 def _is_printable(error: BaseException) -> bool:
-    """Return whether its class can make texts from the saved values, in which a named tuple has become a tuple."""
+    """Return whether `str` and `repr` work on a rebuilt exception.
+
+    They may fail because saving changes values: a named tuple comes back as a plain tuple.
+    """
     with suppress(Exception):
         str(error)
         repr(error)
@@ -215,7 +228,7 @@ def _is_printable(error: BaseException) -> bool:
 
 
 def _with_text(error: BaseException, text: str) -> BaseException:
-    """Return a copy of an exception that cannot make its text without the values that were not saved."""
+    """Return a copy of an exception whose `str` is a fixed text, for when its own `__str__` needs unsaved values."""
     base: type = error.__class__
     cls = _subclass_with_text(base)
     copy = cls.__new__(cls, *error.args)

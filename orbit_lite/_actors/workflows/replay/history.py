@@ -1,18 +1,18 @@
-"""Finds the saved row of each request.
+"""Finds the saved row that belongs to each request of a replay, even after the workflow's code has changed.
 
-A row says what was asked, and where: in which branch, after which outcome of that branch (`anchor`), and after which
-outcome of the run (`after`). None of it depends on the order in which asyncio runs tasks, since the requests that one
-outcome causes are matched together. Steps, and requests that overlap, get their rows before they begin. So unchanged
-code finds all rows exactly, and only changed code needs the looser keys.
+A row says what was asked, and at which *place*: in which branch (task), after which outcome of that branch (`anchor`),
+and after which outcome of the run (`after`). The place does not depend on the order in which asyncio runs tasks, since
+all requests that one outcome causes are matched together. Steps, and requests that overlap, get their rows before they
+begin. So unchanged code finds all rows exactly, and only changed code needs the looser keys.
 
-`History.match` tries these in turn, each on the requests that are left:
+`History.match` tries these rows in turn, each time for the requests that are still unmatched:
 
-    1. the rows of release 0.2.0, by their count; see `old_rows`
-    2. the steps that the same program has saved at this very place, whatever their data
-    3. the keys of `_LEVELS`, from the exact one to the loosest
-    4. the steps that a retry has opened again, although their arguments have been corrected
+1. the rows of release 0.2.0, by their count; see `old_rows`
+2. the steps that the same program has saved at this very place, whatever their data
+3. the rows with equal keys at each of `_LEVELS`, from the exact level to the loosest
+4. the steps that a retry has reopened, although their arguments have been corrected
 
-A request that is left after that is new.
+A request that is still unmatched after that is new.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from orbit_lite._actors.workflows.replay.requests import LIMIT, Request, Request
 from orbit_lite._actors.workflows.replay.tasks.branches import is_nested
 from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
-# Each row of a replay needs these, and Python 3.11 is slow to look up a member of an enum.
+# Aliases for speed: a replay uses them for each row, and Python 3.11 is slow to look up a member of an enum.
 _SLEEP: Final = StepKind.SLEEP
 _STEP: Final = StepKind.STEP
 _WAIT: Final = StepKind.WAIT
@@ -53,13 +53,13 @@ Matches = dict[Request, StepRow]
 
 
 class _Level(NamedTuple):
-    """What a request and a row must have in common."""
+    """One level of strictness for matching: the properties in which a request and a saved row must agree."""
 
-    #: Returns what must be equal.
+    #: Returns the attributes that must be equal.
     attributes: Callable[[Request | StepRow], object]
-    #: Their `History._detail` must be equal, too.
+    #: Whether the timer's duration or the step's data must be equal, too.
     with_detail: bool
-    #: They were asked for after the same outcome.
+    #: Whether both must have been asked for after the same outcome of the run.
     is_in_place: bool
 
 
@@ -80,17 +80,17 @@ _LEVELS: Final = (_EXACT, _OTHER_TASK, _OTHER_DATA, _IN_PLACE, _ANY_TIME, _ANYWH
 
 
 class _Index(NamedTuple):
-    """The rows by their `History._key` at one level. A row stays in it after it is taken."""
+    """A lookup table of saved rows by their matching key at one level. A row stays in it after it is matched."""
 
-    #: By key, and again by key and branch, in the order in which they were asked for.
+    #: The rows by key, and again by key and branch, in the order in which they were asked for.
     rows: defaultdict[object, deque[StepRow]]
-    #: By key and `after`, how many were asked for together.
+    #: By key and `after`, how many rows were asked for together.
     sizes: Counter[object]
 
 
 @dataclass
 class Findings:
-    """What one replay has found out for the next replays of the same code."""
+    """What a replay has learned about the workflow's code, for use by further replays of the same code."""
 
     #: The durations of saved timers that the code still asks for. No timer of another duration gets such a row.
     durations: set[str] = field(default_factory=set)
@@ -103,19 +103,19 @@ class Findings:
 
     @property
     def count(self) -> int:
-        """How much was found."""
+        """The number of findings, without `reordered`. It grows when a replay has learned something new."""
         return len(self.durations) + len(self.unstable) + len(self.by_given_data)
 
 
 class History:
-    """The rows of a run, for one replay.
+    """Matches the requests of one replay with the run's saved rows, and tracks which rows are still unmatched.
 
     Args:
         run: the run's row.
-        rows: its steps, in the order of their numbers.
-        findings: what earlier replays have found out. This replay adds to them.
-        program: the `program_digest` of the code.
-        timeline: where the code stands.
+        rows: the rows of the run's steps, in the order of their numbers.
+        findings: what earlier replays have learned. This replay adds to it.
+        program: the `program_digest` of the running code, which changes with a deploy.
+        timeline: the replay's time and position.
     """
 
     def __init__(
@@ -125,11 +125,11 @@ class History:
         self.program = program
         self.has_rows = bool(rows)
         self.has_spares = any(row.is_spare for row in rows)
-        #: The first mismatch that it has found.
+        #: The first mismatch that was found.
         self.mismatch: Mismatch | None = None
         #: The rows that no request has taken.
         self.unasked = {id_of(row): row for row in rows if row.kind is not _CANCEL and row.kind is not _PATCH}
-        #: Those of them that the code must ask for.
+        #: The rows in `unasked` that the code must ask for.
         self.required = {id: row for id, row in self.unasked.items() if is_required(row)}
         #: The sleeps that have taken a row of another duration.
         self.retimed: list[Request] = []
@@ -137,15 +137,15 @@ class History:
         self.old_matches: list[tuple[Request, StepRow]] = []
         #: The names of the steps of which release 0.3.0 has saved a row.
         self.earlier_names: set[str] = set()
-        #: The names of the steps of which a row does not say what it launches. No such step is compared by that.
+        #: The names of the steps with a row that lacks `launches`. These steps are matched without that field.
         self.untyped_names = {row.name for row in rows if row.kind is _STEP and not row.launches}
         #: The reopened steps whose keys were read, and that the code asks for with other arguments.
         self.used_keys: list[StepRow] = []
-        #: The steps that have not taken a spare row only because of their data, each with that row.
+        #: The steps that have skipped a spare row only because their data differ, each with that row.
         self.passed_spares: Matches = {}
 
         self._timeline = timeline
-        #: `resume` or `cancel` has accepted other data under this program.
+        #: Whether `resume` or `cancel` has accepted other data under this program.
         self._is_accepted = run.accepted == program or any(row.kind is _CANCEL for row in rows)
         #: A copy, since the indexes rely on it, and later findings must not change them.
         self._unstable = frozenset(findings.unstable)
@@ -157,7 +157,7 @@ class History:
         self._by_place: dict[object, list[StepRow]] = defaultdict(list)
         #: The rows by kind, name and anchor. `_check_arguments` fills it.
         self._by_anchor: dict[object, deque[StepRow]] = defaultdict(deque)
-        #: Each is built when it is first needed.
+        #: The index for each level, built when it is first needed.
         self._indexes: dict[_Level, _Index] = {}
         #: The reopened steps that a request with other plain arguments may take.
         self._correctable: list[StepRow] = []
@@ -210,7 +210,7 @@ class History:
                 self._by_place[_IN_PLACE.attributes(row)].append(row)
 
     def _drop_replaced(self, steps: list[StepRow]) -> list[StepRow]:
-        """Forget each failed step in whose place a retry has run a new step. Return the other steps."""
+        """Forget each failed step that a retry of the run has replaced by a new step. Return the remaining steps."""
         place_of = attrgetter("name", "branch", "after", "is_added")
         newest = {place_of(row): row for row in steps}
         for row in steps:
@@ -221,11 +221,14 @@ class History:
     # ------------------------------------------------------------ the data of steps
 
     def data_of(self, step: Request | StepRow) -> str:
-        """Return the digest of a step's data that all rows of its name have."""
+        """Return the digest of a step's data, in the format that all saved rows of the step's name have.
+
+        That is the digest of release 0.3.0 if that release has saved one of the rows.
+        """
         return step.values if step.name in self.earlier_names else self.compared_data(step)
 
     def compared_data(self, step: Request | StepRow) -> str:
-        """Return a step's `data` or `given_data`, whichever counts for its name."""
+        """Return the digest of a step's data to compare: `given_data` if generated fields are ignored, else `data`."""
         if step.given_data and step.name in self.findings.by_given_data:
             return step.given_data
         return step.data
@@ -237,17 +240,23 @@ class History:
         return bool(row.values) and request.values != row.values
 
     def is_deployed_since(self, row: StepRow) -> bool:
-        """Return whether another program has saved a row, and neither `resume` nor `cancel` has accepted that."""
+        """Return whether a row was saved before a deploy that neither `resume` nor `cancel` has accepted."""
         return row.program not in ("", self.program) and not self._is_accepted
 
     def _detail(self, item: Request | StepRow) -> str:
-        """Return what tells a request from similar requests, but may change: a timer's duration, or a step's data."""
+        """Return a timer's duration or a step's data digest, which tell similar requests apart but may change."""
         if item.kind is _SLEEP or item.kind is _WAIT:
             return item.hint
         return "" if item.name in self._unstable else self.data_of(item)
 
     def settle_spare(self, request: Request) -> StepRow | None:
-        """Give a step the spare row that it has passed, if its data have turned out to say nothing."""
+        """Decide whether a step gets the spare row that it has skipped because of other data.
+
+        A spare row is left from the cleanup before a forced retry of the run.
+
+        Returns:
+            The row, if the step's data have turned out to differ in every replay; otherwise None.
+        """
         row = self.passed_spares.pop(request)
         if request.name not in self.findings.unstable or id_of(row) not in self.unasked:
             return None
@@ -257,7 +266,10 @@ class History:
     # ------------------------------------------------------------ where the code stands
 
     def next_expected(self) -> StepRow | None:
-        """Return the first row that the code has yet to ask for. It may go past a row that is not required."""
+        """Return the first saved row that the code has yet to ask for, or None.
+
+        Rows that are not required are skipped once the code has gone past their position.
+        """
         while self._expected:
             row = self._expected[0]
             id = id_of(row)
@@ -294,7 +306,7 @@ class History:
         return matches
 
     def _take(self, matches: Matches, request: Request, row: StepRow) -> None:
-        """Give a request a row."""
+        """Assign a saved row to a request: add the pair to `matches`, and remove the row from the unmatched rows."""
         id = id_of(row)
         del self.unasked[id]
         self.required.pop(id, None)
@@ -310,7 +322,7 @@ class History:
                 self.retimed.append(request)
 
     def _give_free_count(self, request: Request) -> None:
-        """Change the count of a new request if a row or another request has it."""
+        """Raise the count of a new request until no row and no other request has the same kind, name and count."""
         key = (request.kind, request.name)
         while id_of(request) in self._used_ids:
             request.count = self._last_counts.get(key, request.count) + 1
@@ -318,9 +330,10 @@ class History:
         self._used_ids.add(id_of(request))
 
     def _match_unchanged(self, requests: list[Request], matches: Matches) -> None:
-        """Match equal steps with as many rows that the same program has saved at this place, whatever their data.
+        """Match steps with the rows that the same program has saved at the same place, even if their data differ.
 
-        Data and tasks decide the pairs only if they fit all of them. Otherwise the steps count in order.
+        A group of equal steps is matched only with a group of as many rows. Their data or their tasks decide the pairs
+        only if that works for the whole group. Otherwise the steps are paired in order.
         """
         groups = defaultdict(list)
         for request in requests:
@@ -333,7 +346,7 @@ class History:
             if len(group) > 1:
                 group.sort(key=_order)
                 rows.sort(key=_order)
-                for criterion in (attrgetter("task"), self._detail):  # sorting is stable: the last one counts most
+                for criterion in (attrgetter("task"), self._detail):  # a stable sort: the last criterion decides
                     if sorted(map(criterion, group)) == sorted(map(criterion, rows)):
                         group.sort(key=criterion)
                         rows.sort(key=criterion)
@@ -341,10 +354,10 @@ class History:
                 self._take(matches, request, row)
 
     def _match_corrected(self, requests: list[Request], matches: Matches) -> None:
-        """Give a retried step its row, and so its key, although its plain arguments have been corrected.
+        """Match a retried step with its row although its arguments were corrected, so that it keeps its `step_key()`.
 
-        If an attempt has read that key, only `resume` can say that it is the same work. If none has, and a step of its
-        name has completed, other arguments mean another item of a loop.
+        If an attempt has read that key, the run pauses, and only `resume` can confirm that it is the same work. If no
+        attempt has, and a step of the same name has completed, other arguments mean another item of a loop.
         """
         place_of = attrgetter("kind", "name", "target", "launches", "branch", "anchor")
         names = {(request.branch, request.anchor): request.name for request in requests if request.work is not None}
@@ -387,7 +400,10 @@ class History:
                 self._match_group(level, key, group, matches)
 
     def _key(self, level: _Level, item: Request | StepRow) -> object:
-        """Return what must be equal at a level. A timer never matches across a step, or it could be early."""
+        """Return the key in which a request and a row must agree to match at a level.
+
+        A timer's key includes the number of earlier step outcomes. Matched across a step, a timer could fire early.
+        """
         detail = self._detail(item) if level.with_detail else ""
         steps_before = bisect_right(self._step_positions, item.after) if item.kind is _SLEEP else 0
         return level.attributes(item), detail, steps_before
@@ -402,7 +418,11 @@ class History:
         return index
 
     def _match_group(self, level: _Level, key: object, group: list[Request], matches: Matches) -> None:
-        """Pair equal requests with as many rows that were asked for together, or else each with a row of its branch."""
+        """Match a group of requests that have the same key with saved rows of that key.
+
+        If exactly as many rows were asked for together, the requests and rows are paired in order. Otherwise each
+        request takes a row of its own branch.
+        """
         if level not in self._indexes:
             self._indexes[level] = self._build_index(level)
         index = self._indexes[level]
@@ -427,7 +447,10 @@ class History:
                 self._take(matches, request, candidates[0])
 
     def _first(self, rows: deque[StepRow], count: int) -> list[StepRow]:
-        """Return the first rows that can still be taken. A timer cannot once the code has gone past it."""
+        """Return the unmatched rows among the first `count` rows of a queue, after dropping stale rows from its front.
+
+        A row is stale if it is matched already, or if it is a timer that the code has gone past.
+        """
         while rows:
             row = rows[0]
             is_passed = row.kind is _SLEEP and row.after < self._timeline.position
@@ -437,7 +460,7 @@ class History:
         return [row for row in islice(rows, count) if id_of(row) in self.unasked]
 
     def _may_take(self, level: _Level, request: Request, row: StepRow) -> bool:
-        """Return whether a request may take a row with its key, although its duration or its data may differ."""
+        """Return whether a request may match a row with the same key, but perhaps another duration or other data."""
         if request.kind is _SLEEP:
             is_surely_its_row = level.is_in_place or self._claim(request) == self._claim(row)
             return is_surely_its_row or row.hint not in self.findings.durations
@@ -455,11 +478,14 @@ class History:
     # ------------------------------------------------------------ mismatches
 
     def _claim(self, item: Request | StepRow) -> object:
-        """Return what a request has in common with a row that is surely its own."""
+        """Return the key in which a request and a row agree if the row certainly belongs to that request."""
         return _ANY_TIME.attributes(item), self._detail(item), item.branch
 
     def _check_claims(self, requests: list[Request]) -> None:
-        """Notice a request whose row has gone to another request that fitted less well."""
+        """Detect a request whose own row was already matched with another request that fitted less well.
+
+        For a step, that is a mismatch. For a timer, the next replay reserves the row for timers of its duration.
+        """
         for request in requests:
             taken = self._loosely_taken.get(self._claim(request))
             if taken is None:
@@ -473,7 +499,7 @@ class History:
                 self.mismatch = self.mismatch or unclear_place(row)
 
     def _check_arguments(self, new_requests: list[Request]) -> None:
-        """Notice a request that stands in the place of a saved step of its name."""
+        """Record a mismatch if an unmatched step stands where an unmatched row of the same name was saved."""
         if not self._by_anchor:
             for row in self.unasked.values():
                 is_binding = not row.is_added and row.status is not StepState.CANCELLED and not may_be_corrected(row)
@@ -494,12 +520,12 @@ class History:
 
 
 def _has_moved(request: Request, row: StepRow) -> bool:
-    """Return whether a request takes the row of another place, or a timer the row of another duration."""
+    """Return whether a request has another place in the code than its row, or a timer has another duration."""
     if request.work is None and request.hint != row.hint:
         return True
     return request.anchor != row.anchor or request.branch != row.branch
 
 
 def _order(item: Request | StepRow) -> tuple[int, list[int], int]:
-    """Return the key that sorts requests as they were asked for, whichever task ran first."""
+    """Return a sort key that orders requests or rows as they were asked for, whichever task asyncio ran first."""
     return item.after, [*map(int, item.branch.split())], item.count

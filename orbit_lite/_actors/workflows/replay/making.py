@@ -1,7 +1,7 @@
-"""Makes the requests of a workflow's code, and notes where it has made them.
+"""Creates the requests of a workflow's code, records where they were made, and detects a forgotten `await`.
 
-`self.context.step(…)` makes a request, and `await` submits it. A request that is never awaited does nothing, which the
-code's author would not notice. So the next request raises Misuse, or else the run fails at its end.
+`self.context.step(…)` creates a request, and `await` submits it. A request that is never awaited does nothing, which
+the code's author would not notice. So the next request raises Misuse, or else the run fails at its end.
 """
 
 from __future__ import annotations
@@ -20,34 +20,40 @@ from orbit_lite.model._limits import MOST_STEPS
 
 
 class Visit(NamedTuple):
-    """The making of a request, or else of a task."""
+    """A record that the workflow's code has created a request or a task, by which a trial detects loops.
+
+    Attributes:
+        branch: the name of the task that was running.
+        place: the call stack in the user's code; see `place_in_code`.
+        position: the replay's position at that moment.
+        request: the new request, or None for a new task.
+    """
 
     branch: str
-    #: Its `place_in_code`.
     place: object
     position: int
     request: Request | None
 
 
 class RequestMaker:
-    """Makes the requests of one replay.
+    """Creates the requests (steps, waits and timers) of one replay, and collects those that the code awaits.
 
     Args:
-        loop: runs the code.
-        timeline: where the code stands.
-        notes_visits: fill `visits`, which only a trial needs.
+        loop: the event loop that runs the workflow's code.
+        timeline: the replay's time and position.
+        notes_visits: whether to fill `visits`, which only a trial needs.
     """
 
     def __init__(self, loop: WorkflowLoop, timeline: Timeline, *, notes_visits: bool) -> None:
         self.visits: list[Visit] = []
-        #: The code is being dropped, so each request raises `Suspended`.
+        #: Whether the code is being unwound, so that each new request raises `Suspended`.
         self.is_closed = False
-        #: The last request. The replay forgets it with each outcome, since an exception may drop it without a mistake.
+        #: The newest request. The replay resets this with each outcome, since an exception may rightly drop a request.
         self.newest: Request | None = None
         self._loop = loop
         self._timeline = timeline
         self._notes_visits = notes_visits
-        #: How many requests it has made of each kind and name.
+        #: How many requests were made of each kind and name.
         self._counts: dict[tuple[StepKind, str], int] = {}
         self._total = 0
         #: The requests that the code has awaited since its last outcome.
@@ -57,7 +63,10 @@ class RequestMaker:
         self._forgotten: Request | None = None
 
     def make(self, kind: StepKind, name: str) -> Request:
-        """Return a request, which takes effect with `submit`. Raises Misuse."""
+        """Create a request, which takes effect only with `submit`.
+
+        Raises Misuse if the code has forgotten to await its last request, or the run has too many steps.
+        """
         loop = self._loop
         if self.is_closed:
             loop.refuse()
@@ -83,7 +92,7 @@ class RequestMaker:
         return request
 
     def note_visit(self, branch: Branch, request: Request | None = None) -> None:
-        """Note where a branch makes a request, or else a task."""
+        """Record where in the code a branch creates a request, or a task if `request` is None."""
         position = self._timeline.position
         self._loop.onsets.note_request(position)
         if self._notes_visits:
@@ -110,7 +119,12 @@ class RequestMaker:
         return request.future
 
     def start_timer(self, due: int, is_sleep: bool) -> asyncio.Future[Any]:
-        """Return a future for one of asyncio's timers."""
+        """Create and submit the request for one of asyncio's timers, and return its future.
+
+        Args:
+            due: when the timer fires, in Unix milliseconds.
+            is_sleep: True for `asyncio.sleep`; False for any other timer, such as a timeout.
+        """
         request = self.make(StepKind.SLEEP, "asyncio")
         request.due = max(1, due)
         if not is_sleep:
@@ -130,12 +144,15 @@ class RequestMaker:
         self._unawaited.pop(request, None)
 
     def note_lost(self, request: Request) -> None:
-        """Note that the code can no longer await a request. An older one may have been dropped by an exception."""
+        """Note that the code has dropped its last reference to a request, so that it can no longer await it.
+
+        Only the newest request counts as forgotten: an exception may have dropped an older request.
+        """
         if request is self.newest and request in self._unawaited:
             self._forgotten = request
 
     def unawaited_misuse(self) -> Misuse | None:
-        """Return the error for the first request that the code has not awaited, if there is one."""
+        """Return the error for the first request that the code has not awaited, or None if it has awaited all."""
         if not self._unawaited:
             return None
         return _never_awaited(next(iter(self._unawaited)))

@@ -10,14 +10,14 @@ from orbit_lite._actors.runs.rows import StepRow
 from orbit_lite._actors.runs.states import StepKind, StepState
 from orbit_lite._actors.workflows.replay.requests import Request, id_of, named
 
-#: Ends the texts of most mismatches.
+#: The advice at the end of most mismatches' texts.
 ADVICE: Final = 'put new code under `if self.context.patched("a name"):`'
-#: Each row of a replay needs it, and Python 3.11 is slow to look up a member of an enum.
+#: An alias for speed: a replay uses it for each row, and Python 3.11 is slow to look up a member of an enum.
 _SLEEP: Final = StepKind.SLEEP
 
 
 class MismatchKind(enum.Enum):
-    """What lets the paused run go on."""
+    """The kind of difference that has paused a run. It decides what lets the run continue."""
 
     #: The code asks for other things than the run has saved. Only code that fits helps.
     OTHER_CODE = enum.auto()
@@ -31,9 +31,9 @@ class MismatchKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Mismatch:
-    """A difference between the code and the rows."""
+    """A difference between a workflow's code and a run's saved steps, for which the run pauses."""
 
-    #: For people.
+    #: The explanation that users see.
     text: str
     kind: MismatchKind = MismatchKind.OTHER_CODE
 
@@ -50,7 +50,7 @@ OTHER_UUID: Final = Mismatch(f"a `uuid()` would get another value, since one was
 
 
 def other_arguments(row: StepRow) -> Mismatch:
-    """Return the mismatch of a step that differs from its row."""
+    """Return the mismatch for a step that has other arguments, or calls another actor, than its saved row says."""
     return Mismatch(
         f"the {named(*id_of(row))} has other arguments than when it ran, or another actor: {ADVICE}. If the code is "
         "the same, they come from a clock, chance, the order of a set, or a shared object"
@@ -58,7 +58,7 @@ def other_arguments(row: StepRow) -> Mismatch:
 
 
 def used_key(row: StepRow) -> Mismatch:
-    """Return the mismatch of a retried step that may or may not be the work for which its key was read."""
+    """Return the mismatch for a retried step whose arguments have changed after an attempt read its `step_key()`."""
     return Mismatch(
         f"the {named(*id_of(row))} has other arguments than its failed attempt, which may have used its `step_key()`. "
         "If it is the same work, `resume` the run, and the step keeps that key. If it is other work, give the step "
@@ -68,7 +68,7 @@ def used_key(row: StepRow) -> Mismatch:
 
 
 def unclear_place(step: Request | StepRow) -> Mismatch:
-    """Return the mismatch of a row that fits several requests."""
+    """Return the mismatch for a saved step that could belong to several places in the code."""
     return Mismatch(
         f"it is unclear to which place in the code the saved {named(*id_of(step))} belongs: give a new step a new "
         f"name, or {ADVICE}"
@@ -79,23 +79,26 @@ def unclear_place(step: Request | StepRow) -> Mismatch:
 
 
 def is_required(row: StepRow) -> bool:
-    """Return whether code that no longer asks for a row would leave an effect or a signal behind."""
+    """Return whether changed code must still ask for a saved row, because its step had an effect or took a signal."""
     if row.is_added or row.kind is _SLEEP:
         return False
     return row.is_outcome or row.kind is StepKind.CHILD or bool(row.attempts or row.calls)
 
 
 def is_under_way(row: StepRow) -> bool:
-    """Return whether the run waits for a step or a signal, and no retry has opened it again."""
+    """Return whether a row is an unfinished step or wait that was neither reopened by a retry nor added by new code."""
     is_open = row.status in (StepState.STARTED, StepState.RETRYING)
     return is_open and row.kind in (StepKind.STEP, StepKind.WAIT) and not row.spent and not row.is_added
 
 
 def is_reopened(row: StepRow) -> bool:
-    """Return whether a retry has opened a step again, and the step has not ended since."""
+    """Return whether a retry of the run has reopened a step, and the step has not ended since."""
     return bool(row.spent) and not row.is_outcome
 
 
 def may_be_corrected(row: StepRow) -> bool:
-    """Return whether a step may come with other arguments: it is reopened, and they may be why the run had failed."""
+    """Return whether a step may now have other arguments than its row.
+
+    That is so if a retry of the run has reopened the step, since the old arguments may have caused the failure.
+    """
     return is_reopened(row) and not is_required(row)

@@ -1,7 +1,7 @@
-"""Finds the rows that release 0.2.0 has saved, which are called old rows.
+"""Matches requests with *old rows*, the steps that release 0.2.0 has saved, so that its open runs continue.
 
-An old row has no branch, and does not say where it was asked for. That release has matched by kind, name and count
-alone. So this module does the same, and reports a mismatch wherever today's code or Python might count differently.
+An old row has no branch, and does not say where it was asked for. That release matched by kind, name and count alone.
+So this module does the same, and reports a mismatch wherever today's code or Python might count differently.
 """
 
 from __future__ import annotations
@@ -28,26 +28,30 @@ _Likeness = tuple[StepKind, str, str]
 
 
 def estimate_positions(old_rows: list[StepRow], outcomes: list[StepRow]) -> None:
-    """Give old rows their `after`, by the times of the run's outcomes."""
+    """Set `after` in rows of release 0.2.0, which lack it, by comparing their start times with the run's outcomes."""
     for row in old_rows:
         earlier_count = bisect_right(outcomes, (row.began, row.number - 1), key=attrgetter("at", "number"))
         row.after = min(outcomes[earlier_count - 1].number + 1, row.number) if earlier_count else 0
 
 
 def may_lack_rows(run: RunRow, *, has_only_old_rows: bool) -> bool:
-    """Return whether a run may have been lost in a step without a row. Release 0.2.0 has saved none beforehand."""
+    """Return whether a run may have crashed inside a step that has no row.
+
+    Release 0.2.0 did not save a step's row before it ran the step.
+    """
     return bool(run.losses) and not run.has_order and has_only_old_rows
 
 
 class OldRows:
-    """Matches the requests of one replay with old rows.
+    """Matches the requests of one replay with the rows that release 0.2.0 has saved.
 
     Args:
-        old_rows: all old rows of the run.
-        unasked: see `History`, which keeps it up to date.
-        required: likewise. This class adds the timers that must not be missing.
-        timeline: where the code stands.
-        was_warned: the run has paused for OTHER_PYTHON before.
+        old_rows: all of the run's rows from that release.
+        unasked: the rows that no request has matched yet. `History` keeps it up to date.
+        required: the unmatched rows that the code must ask for. `History` keeps it up to date, and this class adds the
+            timers that must not be missing.
+        timeline: the replay's time and position.
+        was_warned: whether the run has paused with the mismatch OTHER_PYTHON before.
     """
 
     def __init__(
@@ -59,7 +63,7 @@ class OldRows:
         *,
         was_warned: bool,
     ) -> None:
-        #: The first mismatch that it has found.
+        #: The first mismatch that was found.
         self.mismatch: Mismatch | None = None
         self._unasked = unasked
         self._required = required
@@ -69,7 +73,7 @@ class OldRows:
         self._timers = {
             (row.name, row.due - row.began): row for row in old_rows if row.kind is StepKind.SLEEP and row.due
         }
-        #: The last of equal requests, if that had an old row.
+        #: The last request of each likeness, if that request had an old row.
         self._last: dict[_Likeness, Request] = {}
         #: The requests that changed code makes at another time than their rows say.
         self._disturbed: set[_Likeness] = set()
@@ -77,12 +81,12 @@ class OldRows:
     def match(
         self, requests: list[Request], matched: Container[Request], take: Callable[[Request, StepRow], None]
     ) -> None:
-        """Find the old rows of requests that the code has made together.
+        """Match requests that the code has made together with rows of release 0.2.0.
 
         Args:
-            requests: in the order in which the code has awaited them.
-            matched: those that have taken a row.
-            take: gives a request a row.
+            requests: the requests, in the order in which the code has awaited them.
+            matched: the requests that have a row already.
+            take: called to assign a row to a request.
         """
         refused: dict[Request, StepRow] = {}  # the row with the request's count does not fit
         for request in requests:
@@ -119,13 +123,16 @@ class OldRows:
                 take(request, row)
 
     def _require_timer(self, request: Request) -> None:
-        """Require the saved timer of a sleep's duration. If nothing asks for it, a timer before it was removed."""
+        """Require that the code asks for the saved timer that has this sleep's name and duration.
+
+        If the code never asks for that row, an earlier timer was removed from the code.
+        """
         timer = self._timers.get((request.name, request.due - request.began))
         if timer is not None and id_of(timer) in self._unasked:
             self._required[id_of(timer)] = timer
 
     def _check_order(self, request: Request, row: StepRow | None) -> None:
-        """Notice if equal requests of several branches may come in another order than they did."""
+        """Report a mismatch if equal requests of several tasks may now come in another order than they were saved."""
         likeness = (request.kind, request.name, request.digest)
         last = self._last.pop(likeness, request)
         if row is not None:
@@ -147,7 +154,7 @@ class OldRows:
 
 
 def _fits(request: Request, row: StepRow) -> bool:
-    """Return whether an old row may be that of a request."""
+    """Return whether a row of release 0.2.0 can belong to a request, by kind, name, arguments and duration."""
     if (request.kind, request.name, request.digest) != (row.kind, row.name, row.digest):
         return False
     if row.kind is not StepKind.SLEEP:

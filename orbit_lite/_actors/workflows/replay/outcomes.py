@@ -25,9 +25,9 @@ from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite.errors import OrbitError
 
-#: The last failures of steps whose original exceptions are kept for the log.
+#: For how many of the latest failed steps the original exception is kept, for the log.
 _MAX_CAUSES: Final = 10
-#: Each step needs it, and Python 3.11 is slow to look up a member of an enum.
+#: An alias for speed: each step uses it, and Python 3.11 is slow to look up a member of an enum.
 _FAILED: Final = StepState.FAILED
 
 #: The number of a row, the row, and its request. The run's cancellation has no request.
@@ -35,7 +35,7 @@ Outcome = tuple[int, StepRow, Request | None]
 
 
 class Outcomes:
-    """The outcomes that the code of one replay has yet to get."""
+    """A queue of the saved results and errors that the workflow's code has not received yet in one replay."""
 
     def __init__(self, rows: Sequence[StepRow], history: History, timeline: Timeline) -> None:
         #: A heap of the outcomes of requests that are not added.
@@ -48,7 +48,7 @@ class Outcomes:
         self._timeline = timeline
 
     def add(self, request: Request, row: StepRow) -> None:
-        """Add the outcome of a request."""
+        """Queue the row that holds a request's result or error, for delivery to the code."""
         request.has_outcome = True
         if request.on_end is not None:
             request.future.remove_done_callback(request.on_end)
@@ -56,11 +56,11 @@ class Outcomes:
         heappush(self.added if row.is_added else self.regular, (row.number, row, request))
 
     def take(self, pending: Collection[Request], is_behind: bool) -> Outcome | None:
-        """Remove the outcome that comes now, and return it. Return None if there is none, or it must wait.
+        """Remove and return the outcome that the code gets next. Return None if there is none, or if it must wait.
 
         Args:
             pending: the requests that may run.
-            is_behind: the code has not reached all rows.
+            is_behind: whether the code has yet to reach some saved rows.
         """
         if not (is_behind or self.added or self.cancels):
             return heappop(self.regular) if self.regular else None
@@ -85,7 +85,10 @@ class Outcomes:
         return heappop(self.regular)
 
     def _came_before_additions(self, row: StepRow, pending: Collection[Request]) -> bool:
-        """Return whether a row is the next of all outcomes and came before the added requests, which it may cancel."""
+        """Return whether an outcome is the run's earliest undelivered one, and came before all added requests began.
+
+        Such an outcome need not wait for the added requests, and may cancel them.
+        """
         if not row.came:
             return False
         if any(request.began <= row.came for request in pending if request.row is None):
@@ -94,14 +97,16 @@ class Outcomes:
 
 
 class Results:
-    """Gives the future of a request what its row says. So the code sees no more the first time than in a replay.
+    """Resolves the future of each request with the value or exception that is saved in the request's row.
+
+    The first execution reads from the row, too, so the code sees the same values then as in a replay.
 
     Args:
         run: the run to which the rows belong.
         module: the name of the module of the workflow's method.
-        program: the `program_digest` of the code.
-        onsets: gets each exception.
-        timeline: where the code stands.
+        program: the `program_digest` of the running code.
+        onsets: records the position at which the code gets each exception.
+        timeline: the replay's time and position.
     """
 
     def __init__(self, run: RunRow, module: str, program: str, onsets: Onsets, timeline: Timeline) -> None:
@@ -112,11 +117,15 @@ class Results:
         self._timeline = timeline
         #: Exceptions that the code has got, each with the original that the step has raised.
         self._causes: deque[tuple[BaseException, BaseException]] = deque(maxlen=_MAX_CAUSES)
-        #: The ids of all exceptions that the code has got. `onsets` keeps them taken.
+        #: The ids of all exceptions that the code has got. `onsets` keeps the exceptions alive, so no id is reused.
         self.raised: set[int] = set()
 
     def resolve(self, request: Request, row: StepRow) -> Mismatch | None:
-        """Give a request its outcome. Return a mismatch instead if today's code cannot read that."""
+        """Set the result or exception of a request's future from its row.
+
+        Returns:
+            A mismatch if today's code cannot read the saved outcome; otherwise None.
+        """
         if row.status is _FAILED:
             return self._fail(request, row)
         value = None
@@ -127,7 +136,7 @@ class Results:
         except OrbitError as error:
             if row.stamp != INPUT:
                 return Mismatch(error.message)
-            request.future.set_exception(error)  # the sender is to blame
+            request.future.set_exception(error)  # the signal's sender has sent a wrong value
         else:
             request.future.set_result(value)
         return None
@@ -145,6 +154,9 @@ class Results:
         return None
 
     def reveal_causes(self) -> None:
-        """Give the exceptions of steps their originals as causes, for the log. The code must have stopped."""
+        """Set the `__cause__` of each rebuilt exception to the original that its step has raised, for the log.
+
+        Call this only after the workflow's code has stopped.
+        """
         for error, cause in self._causes:
             object.__setattr__(error, "__cause__", cause)

@@ -1,8 +1,8 @@
-"""Advises a step when a run fails with what may be an error of I/O in the workflow's own code.
+"""Adds the advice to use a step when a run fails with what may be an I/O error in the workflow's own code.
 
 The workflow's loop refuses new connections, and says why, but a library may wrap that refusal. And a client with a pool
-needs no new connection: it writes to one of the node's loop, and then fails in a way of its own. For that, the advice
-goes by where an exception was raised. It changes only the text of a failure.
+needs no new connection: it writes to a connection of the node's loop, and then fails in its own way. For that case, the
+advice depends on where the exception was raised. It changes only the text of a failure.
 """
 
 from __future__ import annotations
@@ -21,17 +21,18 @@ _ADVICE: Final = (
     "; it was raised outside a step, where a workflow must do no I/O: put each use of the network or a database into "
     "`await self.context.step(name, function, *arguments)`"
 )
-#: Characters of a wrapped refusal that a problem repeats.
+#: The most characters of a wrapped refusal that a run's `problem` repeats.
 _MAX_REFUSAL: Final = 500
-#: What libraries raise about values, time limits and other tasks.
+#: The exceptions that libraries raise about values, timeouts and other tasks, and not about I/O.
 _NO_IO: Final = (ValueError, LookupError, ArithmeticError, StopIteration, TimeoutError, ExceptionGroup)
 
 
 def advice_for(error: BaseException, module: str, of_steps: Container[int]) -> str:
-    """Return what to add to the problem of a run whose code has raised an error; empty: nothing.
+    """Return advice to append to a failed run's message if its error may come from I/O outside a step, or else "".
 
     Args:
-        module: the name of the module of the workflow's method. Its package is no library, even if it is installed.
+        error: the exception that the workflow's code has raised.
+        module: the name of the workflow's module. Its package does not count as a library, even if it is installed.
         of_steps: the ids of the exceptions that the code has got from steps.
     """
     package = module.partition(".")[0]
@@ -43,7 +44,7 @@ def advice_for(error: BaseException, module: str, of_steps: Container[int]) -> s
 
 
 def _may_be_from_io(error: BaseException, package: str) -> bool:
-    """Return whether the operating system or a library has raised an error."""
+    """Return whether an error may come from I/O: the operating system or a library outside `package` raised it."""
     frames = traceback.extract_tb(error.__traceback__)
     if not frames or not isinstance(error, Exception) or isinstance(error, _NO_IO):
         return False

@@ -1,6 +1,6 @@
-"""Answers `ActorContext.patched`, so that new code takes the old way wherever a run has passed it already.
+"""Implements `ActorContext.patched`, so that a run that has already passed a changed place keeps the old code path.
 
-A patch has a row, which saves the position from which on the answer is True.
+Each patch has a row, which saves the position from which on `patched` returns True.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 
 class Patches:
-    """The patches of one replay.
+    """Answers the calls of `patched` in one replay.
 
     Args:
-        rows: the rows from which trials begin. Each new patch is added, so that they get the same answers.
-        fresh: gets the request of each new patch, which the replay's owner saves.
-        maker: makes that request.
-        timeline: where the code stands.
-        frontier: the last position from which the run has gone on; see `History`.
+        rows: the rows from which trials begin. Each new patch is appended, so that trials get the same answers.
+        fresh: a list to which the request of each new patch is appended, for the replay's owner to save.
+        maker: creates those requests.
+        timeline: the replay's time and position.
+        frontier: the last position from which the run has continued before; see `History`.
     """
 
     def __init__(
@@ -39,7 +39,11 @@ class Patches:
         self._last: dict[str, tuple[object, bool]] = {}
 
     def applies(self, name: str, branch: Branch) -> bool:
-        """Return whether the running code, which belongs to a branch, takes the new way. Raises Misuse."""
+        """Return whether the running code takes the new path of the named patch. Raises Misuse.
+
+        Args:
+            branch: the task of the running code.
+        """
         here = place_in_code()
         if name not in self.starts:
             self._add(name)
@@ -51,7 +55,7 @@ class Patches:
         return answer
 
     def unknown_before(self, step: StepRow) -> str | None:
-        """Return a patch that the run has saved before a step, and for which the code has not asked."""
+        """Return the name of a patch that was saved before a step, but that the code has not asked about; or None."""
         saved = (row.name for row in self._rows if row.kind is StepKind.PATCH and row.number < step.number)
         return next((name for name in saved if name not in self._last), None)
 

@@ -1,9 +1,12 @@
-"""Decides, before any effect, whether changed code fits a run. So `actors check` can foretell a pause.
+"""Decides whether changed workflow code fits a run's saved steps, before the code has any effect.
 
-A request that stands before saved rows, and has none itself, was added. It may run if the code reaches those rows
-whatever it returns. Trials show that: further replays, in which added requests get each kind of answer and do not run.
+Since nothing runs, `actors check` can use this to predict a pause.
 
-Trials also settle the doubts about steps whose objects hold other data; see `comparison`.
+A request that comes before saved rows, and has no row itself, was *added*. It may run if the code reaches those rows
+whatever the request returns. *Trials* show that: they are further replays, in which added requests do not run, and get
+each kind of made-up answer.
+
+Trials also resolve the doubts about steps whose objects hold other data; see `comparison`.
 """
 
 from __future__ import annotations
@@ -21,18 +24,22 @@ from orbit_lite._actors.workflows.replay.mismatches import ADVICE, Mismatch, Mis
 from orbit_lite._actors.workflows.replay.replay import Replay
 from orbit_lite._actors.workflows.replay.trials import Plan, Trial, catch_up
 
-#: Trials for one proof.
+#: The most trials for one proof.
 _MAX_TRIALS: Final = 32
 #: Steps that must come out equal in further replays, before the data of their name count as stable. A single replay
 #: of a few steps would often draw the same `random.choice` again.
 _MIN_EQUAL_STEPS: Final = 32
 
-#: Returns a closed trial that has come as far as a replay.
+#: Repeats a replay up to the same point, and returns the repetition, closed.
 _Repeat = Callable[[], Awaitable[Replay]]
 
 
 async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
-    """Return a replay that has got all saved outcomes that it can, or has a `mismatch`. Raises what `begin` raises."""
+    """Replay a run through its saved outcomes, and return the replay. Its `mismatch` is set if the code does not fit.
+
+    Args:
+        begin: starts a new replay with the findings so far. It may be called several times, and its errors propagate.
+    """
     findings = Findings()
     replay = await _settled(begin, findings)
     if replay.mismatch is None:
@@ -55,7 +62,7 @@ async def replayed(begin: Callable[[Findings], Replay]) -> Replay:
 
 
 async def _settled(begin: Callable[[Findings], Replay], findings: Findings) -> Replay:
-    """Replay until a replay has found out nothing new."""
+    """Replay a run repeatedly until a replay adds nothing to `findings`, and return that last replay."""
     while True:
         known_count = findings.count
         replay = begin(findings)
@@ -79,7 +86,7 @@ async def _settled(begin: Callable[[Findings], Replay], findings: Findings) -> R
 
 
 async def prove(replay: Replay) -> None:
-    """Allow the fresh requests of a replay, or set its `mismatch`."""
+    """Check by trials whether a replay's new requests may run. If they may not, set the replay's `mismatch`."""
     await _settle_doubts(replay, partial(_caught_up_trial, replay))
     if replay.has_unproven_additions:
         await _prove_additions(replay)
@@ -89,7 +96,10 @@ async def prove(replay: Replay) -> None:
 
 
 async def _settle_doubts(replay: Replay, repeat: _Repeat) -> None:
-    """Dismiss the doubts of a replay, or make the gravest its `mismatch`."""
+    """Resolve the doubts about steps whose data differ from their rows, by replaying the run again.
+
+    The most serious doubt that remains becomes the replay's `mismatch`.
+    """
     comparison = replay.comparison
     if replay.mismatch is not None:  # random data may have led steps to the wrong rows
         await _find_unstable(replay, comparison.suspects, repeat)
@@ -107,7 +117,7 @@ async def _settle_doubts(replay: Replay, repeat: _Repeat) -> None:
 
 
 async def _find_unstable(replay: Replay, names: set[str], repeat: _Repeat) -> None:
-    """Add to the findings those of these names whose steps have other data in further replays."""
+    """Repeat a replay to learn which of the named steps have other data each time. Add those to `findings.unstable`."""
     unstable = replay.history.findings.unstable
     equal_steps = dict.fromkeys(names - unstable, 0)
     while equal_steps:
@@ -125,24 +135,26 @@ async def _find_unstable(replay: Replay, names: set[str], repeat: _Repeat) -> No
 
 
 async def _caught_up_trial(replay: Replay) -> Replay:
-    """Return a closed trial that has got the outcomes up to now."""
+    """Run the workflow's code again through the same outcomes as `replay`, and return that new replay, closed."""
     with closing(replay.again()) as trial:
         await catch_up(trial)
     return trial
 
 
 async def _answered_trial(replay: Replay, plan: Plan) -> Replay:
-    """Return a closed trial that has also got these answers to its added requests."""
+    """Run the code again, with made-up answers to its added requests by `plan`, and return that new replay, closed."""
     with closing(replay.again()) as trial:
         await Trial(trial, plan).run()
     return trial
 
 
 async def foretell(replay: Replay) -> tuple[Mismatch | None, bool]:
-    """Look for a step with other data whose name does not repeat yet, but will: the run is in a loop's first round.
+    """Predict whether a run will pause later, because a step whose data have changed in a deploy will repeat.
+
+    Such a step pauses the run only when its name repeats, which it has not yet done in the first round of a loop.
 
     Returns:
-        The mismatch with which the run will then pause, if any, and whether a trial has got that far.
+        The mismatch with which the run is expected to pause, or None; and whether a trial has reached that mismatch.
     """
     doubts = replay.comparison.deployed
     await _find_unstable(replay, set(doubts), partial(_caught_up_trial, replay))
@@ -168,7 +180,11 @@ async def foretell(replay: Replay) -> tuple[Mismatch | None, bool]:
 
 
 async def _prove_additions(replay: Replay) -> None:
-    """Allow the added requests of a replay, or set its `mismatch`. It begins anew after a finding that may help."""
+    """Check by trials that the code reaches all saved rows whatever its added requests return.
+
+    On success, allow those requests to run. Otherwise set the replay's `mismatch`. The check begins again after a new
+    finding that may help.
+    """
     findings = replay.history.findings
     abandoned = set(replay.history.unasked)  # the rows that no trial has asked for
     proven = {request.name for request in replay.pending}
@@ -201,11 +217,11 @@ async def _prove_additions(replay: Replay) -> None:
 
 
 def _shortfall(replay: Replay, trial: Trial, number: int) -> Mismatch | None:
-    """Return a mismatch if a trial has not reached all rows, or is one too many.
+    """Return a mismatch if a trial has not reached all saved rows, or the limit of trials is reached; otherwise None.
 
     Args:
-        replay: the replay whose added requests are tried.
-        trial: it has run.
+        replay: the replay whose added requests are being checked.
+        trial: a trial that has finished.
         number: how many trials came before it.
     """
     of_trial = trial.replay.shortfall()

@@ -1,7 +1,7 @@
-"""`await self.other_workflow()` in a workflow's code, if the other workflow has a queue.
+"""Makes `await self.other_workflow()` in a workflow's code obey the limits of the other workflow's queue.
 
-The call stays a part of its run, so arguments, exceptions and signals behave as without a queue. It only waits for a
-slot first, in a request of the kind SLOT. The replay's owner gets the slots.
+The call stays a part of the calling run, so arguments, exceptions and signals behave as without a queue. It only waits
+for a slot first, in a request of the kind SLOT. The replay's owner gets the slots from the queue.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from orbit_lite._values.methods import Method
 #: Runs the function that `@workflow` decorates, with its arguments.
 Body = Callable[[], Awaitable[Any]]
 
-#: The request of the innermost such call around the running code.
+#: The request for a slot of the innermost queued call around the running code.
 _current_call: ContextVar[Request | None] = ContextVar("orbit_lite.queued_call", default=None)
 #: Whether the running code is inside the run's own method. A decorator around that may call it several times.
 _is_in_method: ContextVar[bool] = ContextVar("orbit_lite.in_workflow_method", default=False)
 
 
 def call_around(request: Request) -> Request | None:
-    """Return the slot's request of the innermost open call in which a step, a child or a slot was asked for."""
+    """Find the innermost open queued call around `request`. Return that call's request for a slot, or None."""
     call = None if request.context is None else request.context.get(_current_call)
     if call is None or call.queued_call.is_open:
         return call
@@ -38,7 +38,10 @@ def call_around(request: Request) -> Request | None:
 
 
 def slot_holder(request: Request, run: RunRow) -> RunRow:
-    """Return the claim in whose slot a step or a child works, or else its run."""
+    """Return the row that holds the queue slot in which a step or a child works.
+
+    That is the claim of the queued call around the request, or `run` if there is none.
+    """
     call = call_around(request)
     if call is None:
         return run
@@ -46,15 +49,16 @@ def slot_holder(request: Request, run: RunRow) -> RunRow:
 
 
 class OwnCalls:
-    """The calls of the actor's own workflows in one replay.
+    """Runs the calls that a workflow's code makes to workflows of its own actor, in one replay.
 
     Args:
-        main: the run's own method.
+        main: the run's own workflow method.
         methods: all methods of the actor's type.
-        loop: runs the code.
-        maker: makes the requests for slots.
-        patches: save from where on the run asks for slots, so that no new or removed queue changes its past.
-        may_queue: calls may begin to wait in their queues.
+        loop: the event loop that runs the code.
+        maker: creates the requests for slots.
+        patches: saves the position from which on the run asks for slots, so that adding or removing a queue does not
+            change the run's past.
+        may_queue: whether calls may begin to wait in their queues.
     """
 
     def __init__(
@@ -89,7 +93,10 @@ class OwnCalls:
         return self._run_in_slot(self._maker.make(StepKind.SLOT, method.name), body)
 
     def _method_of(self, declaration: object) -> Method | None:
-        """Return None for an overridden workflow: through `super()` it is a part of the one that overrides it."""
+        """Return the method that a use of `@workflow` has declared, or None if a subclass overrides that method.
+
+        An overridden workflow is called through `super()`, as a part of the workflow that overrides it.
+        """
         for method in self._methods.values():
             if getattr(method.function, DECLARATION, None) is declaration:
                 return method

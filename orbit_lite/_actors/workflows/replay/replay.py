@@ -1,22 +1,22 @@
 """Runs a workflow's own code against the saved steps of a run, and tells its owner which requests are left to do.
 
-The code makes requests: for a step, a signal or a time. It gets one outcome at a time, and runs until all its tasks
-wait before it gets the next. The owner repeats these until `has_stopped`:
+The code makes requests: for a step, a signal or a timer. It gets one outcome at a time, and runs until all its tasks
+wait before it gets the next. The owner, which does the I/O, repeats these until `has_stopped`:
 
-    advance          gives the code the outcomes that there are
+    advance          gives the code the outcomes that are available
     fresh, dropped   the owner starts the requests that the code has made, and stops those that it has cancelled
     offer            the owner adds the outcome of a request, with its row
 
-Changed code may stop at an added request before it has asked for all rows. Then the replay is behind, and the run's
-time stands still: only added requests run, and their outcomes move neither the clock nor the position.
+Changed code may stop at an added request before it has asked for all saved rows. Then the replay is *behind*, and the
+run's time stands still: only added requests run, and their outcomes move neither the clock nor the position.
 
 What becomes of a request depends on the row that `History` finds for it:
 
     its row                        the request
     none                           is pending; while the replay is behind, it is an added request
     an outcome                     waits in `Outcomes` for its turn
-    cancelled                      is a loser: it does not run, and the code must cancel it again
-    started, or to be retried      is pending; while the replay is behind, it is held
+    cancelled                      is a *loser* of a race: it does not run, and the code must cancel it again
+    started, or to be retried      is pending; while the replay is behind, it is delayed in `held`
 """
 
 from __future__ import annotations
@@ -52,22 +52,26 @@ from orbit_lite._values.arguments import parse_arguments
 from orbit_lite._values.methods import Method
 from orbit_lite.errors import quote
 
-#: Each outcome needs it, and Python 3.11 is slow to look up a member of an enum.
+#: An alias for speed: each outcome uses it, and Python 3.11 is slow to look up a member of an enum.
 _SLEEP: Final = StepKind.SLEEP
 
 
 class StartOver(BaseException):
-    """Unwinds the code of a run that begins again. Its argument is the text of the run's next arguments."""
+    """Raised by `start_over` to unwind a workflow's code. Its argument is the JSON text of the run's next arguments."""
 
 
 def current_replay() -> Replay | None:
-    """Return the replay to which the running code belongs, if that is a workflow's own code."""
+    """Return the replay that is running the current code, or None outside a workflow's own code."""
     loop = running_loop()
     return loop.owner if isinstance(loop, WorkflowLoop) and isinstance(loop.owner, Replay) else None
 
 
 def running_replay(method: str) -> Replay:
-    """Return the `current_replay` for a method of `ActorContext` that needs one. Raises Misuse."""
+    """Return the replay that is running the current code. Raises Misuse outside a workflow's own code.
+
+    Args:
+        method: the name of the `ActorContext` method that needs the replay, for the error message.
+    """
     loop = running_loop()  # for speed, without a call of `current_replay`
     if not isinstance(loop, WorkflowLoop) or not isinstance(loop.owner, Replay):
         raise Misuse(f"`self.context.{method}` works only in a method with @workflow, and not inside one of its steps")
@@ -75,20 +79,23 @@ def running_replay(method: str) -> Replay:
 
 
 class Replay:
-    """One pass of a workflow's code through a run. It begins at once. Raises OrbitError if the arguments do not fit.
+    """One pass of a workflow's code from its first line, in which saved steps return their saved outcomes.
+
+    The constructor already runs the code until it first waits. It raises OrbitError if the run's saved arguments do not
+    fit the method.
 
     Args:
-        method: the workflow.
-        instance: its actor.
+        method: the workflow method.
+        instance: the actor instance.
         run: the run's row.
-        rows: the run's steps, in the order of their numbers.
-        findings: what earlier replays of the same code have found out.
+        rows: the rows of the run's steps, in the order of their numbers.
+        findings: what earlier replays of the same code have learned.
         methods: all methods of the actor's type.
-        context: for the workflow's code; see `workflow_context`.
-        clock: returns the time in Unix milliseconds. Only a time limit that changed code has added counts from it.
-        program: the `program_digest` of the code.
-        may_queue: calls of the actor's own workflows may begin to wait in their queues.
-        is_trial: it only shows where the code would go; see `trials`.
+        context: the context variables for the workflow's code; see `workflow_context`.
+        clock: returns the time in Unix milliseconds. A timeout that changed code has added counts from this time.
+        program: the `program_digest` of the running code, which changes with a deploy.
+        may_queue: whether calls of the actor's own workflows may begin to wait in their queues.
+        is_trial: whether this replay only shows where the code would go; see `trials`.
     """
 
     def __init__(
@@ -141,9 +148,9 @@ class Replay:
         #: The requests that the code has cancelled. The owner empties this list.
         self.dropped: list[Request] = []
 
-        #: The code has not reached all rows.
+        #: Whether the code has yet to reach some saved rows.
         self.is_behind = bool(rows)
-        #: The code has got the run's cancellation.
+        #: Whether the code has got the run's cancellation.
         self.is_cancelled = False
         #: How the code differs from the rows. The run pauses.
         self.mismatch: Mismatch | None = None
@@ -152,7 +159,7 @@ class Replay:
 
         timeline = Timeline(now=run.began, latest=max(run.began, run.retried), is_live=not rows)
         history = History(run, rows, findings, program, timeline)
-        # The loop's other methods refuse.
+        # The methods that the loop does not define raise Misuse, so it is not really abstract.
         loop = WorkflowLoop(timeline, context, counts_depth=history.has_old_rows, has_order=run.has_order)  # type: ignore[abstract]
         self.timeline = timeline
         self.history = history
@@ -175,7 +182,7 @@ class Replay:
     # ------------------------------------------------------------ outcomes
 
     def offer(self, request: Request | None, row: StepRow) -> None:
-        """Add the new outcome of a request, or else a cancellation of the run."""
+        """Queue a new outcome for the workflow's code: the outcome of `request`, or the run's cancellation if None."""
         if self.may_need_proof:
             self._rows.append(row)
             self.additions.note_saved(row)
@@ -186,7 +193,7 @@ class Replay:
             self._outcomes.add(request, row)
 
     def advance(self) -> bool:
-        """Give the code the next outcome. Return False if there is none for it."""
+        """Give the code its next outcome, and run it until it waits again. Return False if no outcome is ready."""
         outcomes = self._outcomes
         outcome = None
         if (outcomes.regular or outcomes.added or outcomes.cancels) and not self.has_stopped:
@@ -224,7 +231,7 @@ class Replay:
         return True
 
     def suppose(self, request: Request, result: object) -> None:
-        """In a trial, answer an added request."""
+        """In a trial, give an added request a made-up result, and run the code until it waits again."""
         self.timeline.position = max(self.timeline.position, request.after)
         self.timeline.has_added = True
         request.future.set_result(result)
@@ -234,11 +241,11 @@ class Replay:
 
     @cached_property
     def twins(self) -> Twins:
-        """The steps that have opaque objects."""
+        """The detector of steps that differ only in objects which a replay cannot compare."""
         return Twins(self.method)
 
     def _run_code(self) -> None:
-        """Run the code until all its tasks wait, and take up the requests that it has made."""
+        """Run the workflow's code until all its tasks wait, and then match and queue the requests that it has made."""
         self.maker.newest = None
         is_at_rest = self.loop.run_ready()
 
@@ -262,7 +269,7 @@ class Replay:
             )
 
     def _match(self, requests: list[Request]) -> None:
-        """Take up requests with their saved rows."""
+        """Find the saved rows of new requests, queue each request by its row, and record any mismatch."""
         rows = self.history.match(requests)
         for request in requests:
             row = rows.get(request)
@@ -273,7 +280,7 @@ class Replay:
         self.mismatch = self.mismatch or self.history.mismatch
 
     def _take_up(self, request: Request, row: StepRow | None) -> None:
-        """Put a request where it waits; see the table above."""
+        """Queue a new request as answered, pending, delayed or cancelled, depending on its saved row, if it has one."""
         if row is not None and row.is_outcome:
             self._outcomes.add(request, row)
             return
@@ -293,7 +300,10 @@ class Replay:
         request.future.add_done_callback(request.on_end)
 
     def _start_of_timer(self, request: Request) -> int:
-        """Return the time from which a timer without a row counts. An added limit must not be up at once."""
+        """Return the time from which a timer without a saved row counts.
+
+        A timeout that changed code has added counts from the real time, so that it does not expire at once.
+        """
         is_limit = request.target == LIMIT or request.kind is StepKind.WAIT
         now = self._clock()
         was_set_back = self.timeline.latest > now + SLACK_MS
@@ -302,7 +312,7 @@ class Replay:
         return self.timeline.latest
 
     def _resume(self, request: Request, row: StepRow) -> dict[Request, None]:
-        """Give a request its row, which is no outcome. Return where it waits."""
+        """Attach the row of an unfinished or cancelled step to its request. Return the set that the request joins."""
         request.row = row
         has_other_duration = request.work is None and row.due and row.hint != request.hint
         if not has_other_duration:
@@ -320,7 +330,7 @@ class Replay:
         return self.pending
 
     def _note_cancelled(self, request: Request, _: object) -> None:
-        """Note that the future of a request has ended without an outcome."""
+        """Move a request to `dropped`, because the code has cancelled its future before an outcome came."""
         cause = self.timeline.cause
         request.cancelled_at = self.timeline.now if cause is None else cause.came
         request.on_end = None
@@ -332,23 +342,26 @@ class Replay:
 
     @property
     def may_need_proof(self) -> bool:
-        """Whether a further request of the code can make `needs_proof` true."""
+        """Whether a later request may have to be checked by trials, so that `needs_proof` can still become true."""
         return self.is_behind or self.history.has_spares or bool(self.comparison.differences)
 
     @property
     def needs_proof(self) -> bool:
-        """Whether `prove` must come before the fresh requests."""
+        """Whether the owner must call `prove`, to check the changed code by trials, before it starts new requests."""
         return self.comparison.doubt is not None or self.has_unproven_additions
 
     @property
     def has_unproven_additions(self) -> bool:
-        """Whether the code waits for an added request that no trial has allowed."""
+        """Whether the code waits for a request that changed code has added, and that no trial has allowed yet."""
         if not self.is_behind or self.has_stopped:
             return False
         return any(request.name not in self.additions.proven and request in self.pending for request in self.fresh)
 
     def settle_spare(self, request: Request) -> None:
-        """Let a step that has passed a spare row take that row after all, or else run; see `History.settle_spare`."""
+        """Resolve the doubt about a step that has skipped a spare row: the step gets that row after all, or it runs.
+
+        A spare row is left from the cleanup before a forced retry. `History.settle_spare` decides.
+        """
         row = self.history.settle_spare(request)
         if row is None or request not in self.pending:
             return
@@ -360,7 +373,11 @@ class Replay:
             request.row = row
 
     def _try_to_arrive(self) -> None:
-        """End being behind, unless added requests may lead the code to further rows."""
+        """Declare that the code has caught up with the saved rows, and release the delayed requests.
+
+        Do nothing while added requests may still lead the code to further rows. If the code has missed a row that it
+        must reach, set `mismatch` instead.
+        """
         if self.mismatch is not None:
             return
         if may_lead_on(self.pending) and not self.has_stopped and (self._losers or self.history.next_expected()):
@@ -379,7 +396,7 @@ class Replay:
             self.history.abandon([id for id, row in self.history.unasked.items() if not row.is_spare])
 
     def shortfall(self) -> Mismatch | None:
-        """Return what the run has saved and the code has not done so far, if anything."""
+        """Return a mismatch for something that the run has saved and the code has not done so far, or None."""
         if self.history.required:
             row = next(iter(self.history.required.values()))
             return Mismatch(f"the run has saved the {named(*id_of(row))}, but the code {self._activity()} instead")
@@ -397,7 +414,7 @@ class Replay:
         return None if self.uuids.are_as_saved() else OTHER_UUID
 
     def _activity(self) -> str:
-        """Return what the code does now. It completes "the code"."""
+        """Describe what the workflow's code does now, in words that follow "the code" in a message, such as "ends"."""
         if self.main.done() and not self.main.cancelled():
             error = self.main.exception()
             if isinstance(error, Exception):
@@ -422,7 +439,7 @@ class Replay:
 
     @property
     def next_arguments(self) -> str | None:
-        """The arguments with which the code has started over, if it has."""
+        """The JSON arguments that the code has passed to `start_over`, or None if it has not started over."""
         if not self.main.done() or self.main.cancelled():
             return None
         error = self.main.exception()
@@ -431,13 +448,13 @@ class Replay:
         return error.args[0] if isinstance(error, StartOver) else None
 
     def note_failure(self, run: RunRow, error: BaseException) -> None:
-        """Put into a run's row where the failure began that has ended the code with an exception."""
+        """Record in a failed run's row at which position the failure began, and whether it involves a timeout."""
         errors = chain_of(error)
         run.failed_at = 1 + self.loop.onsets.onset_of(errors, self.timeline.position)
         run.has_timed_out = any(isinstance(link, TimeoutError) for link in errors)
 
     def close(self) -> None:
-        """Drop the code. From now on each of its requests raises `Suspended`."""
+        """Unwind the workflow's code and free its tasks. From now on each request of the code raises `Suspended`."""
         self.maker.is_closed = True
         for request in (*self.pending, *self.held, *self._losers):  # without these cycles, all is freed at once
             request.future.cancel()

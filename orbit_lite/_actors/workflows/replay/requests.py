@@ -27,7 +27,7 @@ LIMIT: Final = "limit"
 
 
 class Place(enum.StrEnum):
-    """Where a step runs."""
+    """Where a step runs: inside a turn of its actor or beside the actor, and whether as a transaction."""
 
     OUTSIDE = "beside the actor; a later turn saves its result"
     TURN = "in a turn, which saves its result"
@@ -37,7 +37,7 @@ class Place(enum.StrEnum):
 
 @dataclass(slots=True)
 class Step:
-    """The work of a step: a function with its arguments."""
+    """The function call that a step makes, with the step's options for retries and timeouts."""
 
     place: Place
     #: Makes one attempt.
@@ -55,26 +55,29 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Child:
-    """The work of a child: a run of another workflow."""
+    """The child run that a step starts and waits for: a workflow and its arguments."""
 
     target: Target
-    #: As JSON.
+    #: The child's arguments, as JSON.
     arguments: str
 
 
 @dataclass(slots=True)
 class QueuedCall:
-    """The work of a slot: a call of another workflow of the actor; see `queued_calls`."""
+    """A workflow's call of another workflow of its actor, which must wait for a slot in a queue; see `queued_calls`."""
 
-    #: The code has not left the call.
+    #: Whether the code is still inside the call.
     is_open: bool = True
-    #: Its row in the queue, once the execution has read or written that.
+    #: The row that holds the call's place in the queue, once the execution has read or written it.
     claim: RunRow | None = None
 
 
 @dataclass(eq=False, slots=True)
 class Request:
-    """Something that the code waits for. `StepRow` describes the fields that have no comment here."""
+    """Something that a workflow's code waits for: a step, a child run, a slot of a queue, a signal or a timer.
+
+    The fields without a comment here mean the same as in `StepRow`, the saved form of a request.
+    """
 
     kind: StepKind
     name: str
@@ -104,7 +107,7 @@ class Request:
     work: Step | Child | QueuedCall | None = None
     #: The function that the code has given for a step or a child.
     function: Callable[..., Any] | None = None
-    #: The form of its result.
+    #: Converts the result to and from JSON.
     form: Form | None = None
 
     # Where it was asked.
@@ -121,13 +124,13 @@ class Request:
 
     # What has become of it.
 
-    #: Its saved row, while that is no outcome.
+    #: The saved row, while that has neither a result nor an error.
     row: StepRow | None = None
-    #: The replay has its outcome, whether or not the code has got that.
+    #: Whether the replay has the outcome, even if the code has not received it yet.
     has_outcome: bool = False
     #: The callback of its future, until it has an outcome.
     on_end: Callable[[object], None] | None = None
-    #: When the outcome came that has made the code cancel it.
+    #: The time of the outcome that has made the code cancel this request.
     cancelled_at: int = 0
 
     # The replay's owner sets these.
@@ -138,7 +141,7 @@ class Request:
     signal: str = ""
     #: The exception of its last attempt, if that ran in this execution.
     cause: BaseException | None = None
-    #: An attempt in this execution has read its `step_key()`.
+    #: Whether an attempt in this execution has read the `step_key()`.
     has_read_key: bool = False
 
     def __str__(self) -> str:
@@ -146,36 +149,36 @@ class Request:
 
     @property
     def step(self) -> Step:
-        """The work of a request of the kind STEP."""
+        """The function call that this request makes. Raises InternalError unless the request is a step."""
         if type(self.work) is not Step:
             raise InternalError(f"the {self} is no step")
         return self.work
 
     @property
     def child(self) -> Child:
-        """The work of a request of the kind CHILD."""
+        """The child run that this request starts. Raises InternalError unless the request is for a child."""
         if type(self.work) is not Child:
             raise InternalError(f"the {self} is no child")
         return self.work
 
     @property
     def queued_call(self) -> QueuedCall:
-        """The work of a request of the kind SLOT."""
+        """The queued call for which this request wants a slot. Raises InternalError for any other kind of request."""
         if type(self.work) is not QueuedCall:
             raise InternalError(f"the {self} is no slot")
         return self.work
 
     @property
     def result_name(self) -> str:
-        """What errors call its result."""
+        """The words for this request's result in error messages."""
         return f"the result of the {named(self.kind, self.name, self.count)}"
 
     def note_key_read(self) -> None:
-        """Set `has_read_key`."""
+        """Record that an attempt at this step has read its `step_key()`."""
         self.has_read_key = True
 
     def identify(self, row: StepRow) -> None:
-        """Put into a row what was asked, and where."""
+        """Copy into `row` the fields by which a replay recognizes this request: what was asked, and where."""
         row.values = self.values
         row.data = self.data
         row.given_data = self.given_data
@@ -198,6 +201,6 @@ id_of: Final[Callable[[Request | StepRow], RequestId]] = attrgetter("kind", "nam
 
 @lru_cache(256)
 def named(kind: StepKind, name: str, count: int) -> str:
-    """Return what errors call a request."""
+    """Return the words for a request in error messages, such as "step 'charge' (use 2)"."""
     text = f"{kind} {quote(name)!r}"
     return f"{text} (use {count})" if count > 1 else text

@@ -1,4 +1,4 @@
-"""Refuses a value that is too large for a row of a run, while the code or its caller can still be told."""
+"""Refuses a value that is too large for a run's row early, while the workflow or its caller can still get the error."""
 
 from __future__ import annotations
 
@@ -10,7 +10,11 @@ from orbit_lite.model._limits import LARGEST_RUN_VALUE
 
 
 def check_size(text: str, what: str) -> str:
-    """Return the JSON text of a value if a run can save it. Raises SerializationError."""
+    """Return a JSON text unchanged, or raise SerializationError if it is too large for a run to save.
+
+    Args:
+        what: names the value in the error message.
+    """
     if len(text) > LARGEST_RUN_VALUE // 4:  # a character has at most four bytes
         size = len(text.encode())
         if size > LARGEST_RUN_VALUE:

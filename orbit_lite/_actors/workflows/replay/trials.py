@@ -1,7 +1,7 @@
-"""Finds out where a workflow's code would go, by a replay whose requests get made-up answers and do not run.
+"""Finds out where a workflow's code would go, by a *trial*: a replay whose requests get made-up answers and do not run.
 
-A trial chooses each answer from a few options, such as None or not None. Its plan says which option it takes at each
-of its first choices. It takes the first option at all later ones, and notes the plans that lead to the other options.
+A trial chooses each answer from a few options, such as None or not None. Its *plan* says which option it takes at each
+of its first choices. At all later choices it takes the first option, and records the plans for the other options.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from orbit_lite._actors.workflows.replay.tasks.branches import lineage
 
 _Option = TypeVar("_Option")
 
-#: Outcomes that are replayed before other tasks get their turn.
+#: How many outcomes are replayed before other tasks get their turn.
 _MAX_IN_A_ROW: Final = 200
-#: Answers in a row that lead a trial to no saved row.
+#: The most answers in a row that may lead a trial to no saved row.
 _MAX_ANSWERS: Final = 100
 
 #: The index of the option for each of a trial's first choices.
@@ -30,7 +30,7 @@ Plan = list[int]
 
 
 async def catch_up(replay: Replay) -> None:
-    """Give the code the saved outcomes that it asks for."""
+    """Give a replay's code all saved outcomes that it asks for, and let other tasks run now and then."""
     count = 0
     while replay.advance():
         count += 1
@@ -39,12 +39,12 @@ async def catch_up(replay: Replay) -> None:
 
 
 class _Unknown:
-    """Stands for any result but None. The trial chooses whether it is true, how it compares, and its class.
+    """A made-up step result that is not None. The trial decides its truth value, its comparisons and its class.
 
     Args:
-        choose: see `Trial.choose`.
-        name: that of its step.
-        classes: those that the step's annotation allows.
+        choose: the trial's `choose`, which picks one of several options.
+        name: the step's name.
+        classes: the classes that the step's return annotation allows.
     """
 
     def __init__(self, choose: Callable[[object, Sequence[Any]], Any], name: str, classes: list[type]) -> None:
@@ -55,7 +55,7 @@ class _Unknown:
 
     @property  # type: ignore[misc]  # read-only, unlike `object.__class__`
     def __class__(self) -> Any:
-        """`isinstance` and `match` ask for this."""
+        """The class that the trial chooses for this value, as `isinstance` and `match` see it."""
         return self._choose((self._name, type), [*self._classes, _Unknown])
 
     def _decide(self, *_: object) -> bool:
@@ -77,22 +77,27 @@ class _Unknown:
 
 
 class Trial:
-    """Answers the requests of a replay that `Replay.again` has made."""
+    """Explores one path through a workflow's code, by giving made-up answers to requests instead of running them.
+
+    Args:
+        replay: a new replay from `Replay.again`.
+        plan: the index of the option to take at each of the first choices.
+    """
 
     def __init__(self, replay: Replay, plan: Plan) -> None:
         self.replay = replay
-        #: They lead to the options that this trial has left.
+        #: The plans for the options that this trial has not taken.
         self.other_plans: list[Plan] = []
         #: The added requests that it has answered.
         self.answered: set[Request] = set()
         self._plan = plan
-        #: Its choices matter also after the code has reached all rows.
+        #: Whether choices still matter after the code has reached all saved rows.
         self._looks_ahead = False
         #: The index of the option for each choice so far, in order.
         self._chosen: dict[object, int] = {}
 
     def choose(self, key: object, options: Sequence[_Option]) -> _Option:
-        """Return one of the options, and the same for the same key."""
+        """Pick one of the options as the plan says, or the first beyond the plan. The same key gets the same option."""
         if key not in self._chosen:
             path = list(self._chosen.values())
             if len(path) < len(self._plan):
@@ -114,7 +119,7 @@ class Trial:
         return self.choose(None, (None, _Unknown(self.choose, request.name, _classes_in(returns))))
 
     async def run_ahead(self) -> bool:
-        """Answer all requests, also past the saved rows. Return whether the code has reached its end."""
+        """Make up answers for all requests, also past the saved rows. Return whether the code ends without an error."""
         replay = self.replay
         self._looks_ahead = True
         await catch_up(replay)
@@ -129,7 +134,11 @@ class Trial:
         return main.done() and not main.cancelled() and not isinstance(main.exception(), Exception)
 
     async def run(self) -> Mismatch | None:
-        """Answer added requests until the code has reached all rows, or cannot. Return a mismatch, if there is one."""
+        """Make up answers for added requests until the code has reached all saved rows, or cannot reach them.
+
+        Returns:
+            The mismatch that the trial has found, or None.
+        """
         replay = self.replay
         await catch_up(replay)
         rounds_in_vain = 0
@@ -153,13 +162,19 @@ class Trial:
         return mismatch
 
     def _next_to_answer(self) -> list[Request]:
-        """Return the added requests that have work, or else the wait or sleep that is due first."""
+        """Return the pending steps, children and slots; if there are none, the wait or sleep that is due first."""
         added = [request for request in self.replay.pending if request.target != LIMIT]
         with_work = [request for request in added if request.work is not None]
         return with_work or sorted(added, key=lambda request: request.due)[:1]
 
     def _find_past_round(self, visit_count: int) -> Mismatch | None:
-        """Return a mismatch if, in the first visits, a branch comes back to a place with an added step in between."""
+        """Return a mismatch if a step was added inside a loop, and would run for rounds that the run has finished.
+
+        A loop shows as a branch that returns to a place in the code, with an added step in between.
+
+        Args:
+            visit_count: how many of the recorded visits came before the code last reached a saved row.
+        """
         visits = self.replay.maker.visits[:visit_count]
         # One line that runs both saved and added steps works through a list of them, so only their names can repeat.
         places_of_saved = {
@@ -193,7 +208,7 @@ class Trial:
 
 
 def _return_annotation(function: Any) -> Any:
-    """Return what a step's function says that it returns: as text if that names local classes, and Any if unknown."""
+    """Return a function's return annotation: as text if it cannot be resolved, and `Any` if there is none."""
     try:
         annotation = function.__annotations__["return"]
     except (AttributeError, KeyError, NameError):
@@ -205,7 +220,7 @@ def _return_annotation(function: Any) -> Any:
 
 
 def _classes_in(annotation: Any) -> list[type]:
-    """Return the classes that an annotation allows, except that of None."""
+    """Return the classes that an annotation allows, except NoneType."""
     members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else [annotation]
     classes = [get_origin(member) or member for member in members]
     return [cls for cls in classes if isinstance(cls, type) and cls not in (NoneType, Any)]

@@ -1,7 +1,7 @@
-"""Answers `ActorContext.uuid` with the same values in each replay, and notices changed code that would get others.
+"""Makes `ActorContext.uuid` return the same values in each replay, and detects changed code that would get others.
 
-A uuid follows from the run, the branch, and how many that branch has made. So no uuid is saved. The next row only says
-how many each branch had made, and at which position it made the last.
+A uuid is derived from the run, the branch (task), and the number of uuids that the branch has made. So no uuid is
+saved. The next row only says how many uuids each branch had made, and at which position it made the last.
 """
 
 from __future__ import annotations
@@ -17,10 +17,13 @@ from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 
 class Uuids:
-    """The uuids of one replay. All its dicts are by the name of a branch."""
+    """Makes the repeatable uuids of one replay, and checks their counts against the saved rows.
+
+    The keys of all its dicts are names of branches.
+    """
 
     def __init__(self, run: RunRow, rows: Sequence[StepRow], timeline: Timeline) -> None:
-        #: What the next new row has to say, in the form of `StepRow.uuids`. The replay takes it from here.
+        #: The counts that the next new row must save, in the form of `StepRow.uuids`. The replay takes them from here.
         self.unsaved: dict[str, list[int]] = {}
         self._run = run
         self._timeline = timeline
@@ -59,7 +62,7 @@ class Uuids:
         )
 
     def are_left_behind(self, row: StepRow, new_branch: str) -> bool:
-        """Return whether the task of a row had made uuids, which it does not get again in another branch."""
+        """Return whether the task that saved `row` had made uuids which would change if it were now `new_branch`."""
         for old, new in zip(lineage(row.branch), lineage(new_branch), strict=False):
             if old != new and old in self._first_saved and self._first_saved[old] <= row.after:
                 return True

@@ -1,4 +1,4 @@
-"""The plain arguments of a step, and the actor that it calls. With its name, they say which step it is.
+"""Identifies a step by its plain arguments (scalars, and collections of them) and by the actor that it calls.
 
 Open runs have saved these digests, so they must stay the same in every release.
 """
@@ -17,29 +17,32 @@ from orbit_lite._actors.proxy import Proxy, reference_of
 from orbit_lite._actors.workflows.replay.identity.objects import SCALARS
 from orbit_lite.model import AddressableReference
 
-#: Levels of collections that count.
+#: How many levels of nested collections count for the digest.
 MAX_DEPTH = 7
 #: Plain values that count by their text.
 TEXT_TYPES = (UUID, Decimal, date, time, timedelta)
 
 
 def digest_of(text: str) -> str:
-    """Return 12 hex digits."""
+    """Return the first 12 hex digits of a text's SHA-256 hash."""
     return sha256(text.encode(errors="backslashreplace")).digest()[:6].hex()  # PyPy's `hexdigest` is slow
 
 
 def plain_text(args: Sequence[object], named: Mapping[str, object]) -> str:
-    """Return a text of a step's arguments, with "Ellipsis" in place of each object."""
+    """Return a stable text form of a step's arguments, with "Ellipsis" in place of each non-plain object."""
     positional = [*args] if SCALARS.issuperset(map(type, args)) else plain_part(args, MAX_DEPTH)
     keywords = plain_part(named, MAX_DEPTH) if named else []
     return repr([positional, keywords])
 
 
 def may_have_objects(plain: str) -> bool:
-    """Return whether a step's arguments count for its `data`, given their `plain_text`.
+    """Return whether a step's arguments may contain objects, which then count for the digest of the step's data.
 
-    It is also true of a plain text that has the word in it. Such steps have saved their digests that way, so this test
-    is a part of the stored format.
+    This also returns True if a string argument contains the word "Ellipsis". Such steps have saved their digests that
+    way, so this test is a part of the stored format.
+
+    Args:
+        plain: the `plain_text` of the arguments.
     """
     return "Ellipsis" in plain
 

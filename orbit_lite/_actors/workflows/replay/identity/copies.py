@@ -1,7 +1,8 @@
-"""Copies the arguments of a step. An attempt may change or keep them, which neither the workflow nor a retry must see.
+"""Copies a step's arguments, so that neither the workflow nor a retry sees what an attempt has changed in them.
 
-Python's own collections and records are copied. All other objects stay themselves. So does a record that something
-else keeps track of, such as a row of an ORM: it holds an opaque object outside its fields, and a copy would share that.
+Python's own collections and records are copied. All other objects are shared with the original. So is a record that
+something else keeps track of, such as a row of an ORM: it holds an opaque object outside its fields, and a copy would
+share that object.
 """
 
 from __future__ import annotations
@@ -16,12 +17,16 @@ from orbit_lite._actors.workflows.replay.identity.objects import SCALARS, Layout
 _DICTS = frozenset({dict, OrderedDict, defaultdict, Counter})
 _LISTS = frozenset({list, deque})
 _COLLECTIONS = _DICTS | _LISTS | {set, bytearray}
-#: Levels of tuples directly inside tuples. Only these are copied by recursion.
+#: The most levels of tuples directly inside tuples that are copied. Only tuples are copied by recursion.
 _MAX_TUPLES = 100
 
 
 def deep_copy(value: Any, opaque: Mapping[int, object]) -> Any:
-    """Return a copy of a value, however long its chains and circles. opaque: by id, objects that stay themselves."""
+    """Return a deep copy of the collections and records in a value, even if they nest very deeply or form cycles.
+
+    Args:
+        opaque: the objects that must not be copied, by id.
+    """
     copier = _Copier(opaque)
     duplicate = copier.copy(value)
     copier.finish()
@@ -36,7 +41,7 @@ class _Copier:
         self._records: list[tuple[object, Layout, dict[str, Any]]] = []
 
     def copy(self, value: Any, depth: int = 0) -> Any:
-        """Return the copy of a value. It is shallow until `finish`."""
+        """Return a copy of a value, which stays shallow until `finish` is called."""
         cls = type(value)
         if cls in SCALARS:
             return value
@@ -53,7 +58,7 @@ class _Copier:
         return duplicate
 
     def finish(self) -> None:
-        """Replace all that is inside the copies by copies."""
+        """Make the shallow copies deep, by replacing their items and attributes with copies."""
         while self._collections or self._records:
             if self._collections:
                 self._copy_items(self._collections.pop())
@@ -75,7 +80,7 @@ class _Copier:
 
     def _copy_object(self, value: Any) -> Any:
         layout = layout_of(value)
-        if layout is None or layout.has_finalizer:  # the end of a copy would close what the original still uses
+        if layout is None or layout.has_finalizer:  # a copy's `__del__` would close what the original still uses
             return value
         attributes = layout.attributes_of(value)
         for name in attributes.keys() - layout.defaults.keys():
@@ -100,7 +105,7 @@ def _shallow_copy(record: Any, layout: Layout, attributes: dict[str, Any]) -> An
 
 
 def _is_tuple(cls: type) -> bool:
-    """Return whether it is `tuple` or a named tuple."""
+    """Return whether a class is `tuple` or a named tuple."""
     return cls is tuple or (issubclass(cls, tuple) and hasattr(cls, "_make"))
 
 

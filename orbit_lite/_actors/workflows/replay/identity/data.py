@@ -1,15 +1,14 @@
-"""The digest of the data in a step's objects. It is the same in every process, and on every Python.
+"""Computes a digest of the data in a step's function and objects, so that a replay notices when they differ.
 
-It covers
+The digest is the same in every process, and on every Python. It covers
 
 - the fields of records that differ from a constant default, so that a class may gain a field;
 - ranges, paths, the names of classes, and the actors of proxies;
-- of functions the name, the arguments of a `partial`, a method's object, and a nested function's variables and
-  defaults;
+- a function's name, the arguments of a `partial`, a method's object, and a nested function's variables and defaults;
 - the plain values and collections inside all these.
 
 A record with `default_factory=uuid4` has other data in each replay. Its other fields still tell steps apart, so such a
-step gets a second digest, without the fields that have a factory.
+step gets a second digest, without the *generated* fields, which have a factory.
 
 The walk is breadth first and bounded, since records may refer to each other, or lead to the whole program.
 """
@@ -36,7 +35,7 @@ _MAX_VALUES = 1_000
 _MAX_ITEMS = 100
 #: Of a longer text only the beginning and the length count.
 _MAX_TEXT = 10_000
-#: Values that decide where a member of a set, or a key of a dict, is sorted.
+#: How many values inside a set's member, or a dict's key, decide where it is sorted.
 _MAX_SORT_VALUES = 30
 _MAX_WRAPPERS = 20
 
@@ -52,13 +51,17 @@ _Opened = tuple[str, list[_Part]]
 def data_digests(
     function: Any, arguments: Iterable[object], opaque: Container[int], unopened: list[object] | None = None
 ) -> tuple[str, str]:
-    """Return `StepRow.data` and `StepRow.given_data`.
+    """Compute the digests of the data in a step's function and arguments.
 
     Args:
         function: the step's function.
-        arguments: its arguments, if any of them is not plain.
-        opaque: the ids of objects that are opaque whatever their class.
-        unopened: gets the other opaque objects.
+        arguments: the step's arguments, or nothing if all of them are plain.
+        opaque: the ids of the objects to ignore, whatever their class.
+        unopened: a list to which the other objects that the digest cannot look into are appended.
+
+    Returns:
+        The digest of all data, for `StepRow.data`; and the digest without fields that have a default factory, for
+        `StepRow.given_data`. The second is "" if there are no such fields.
     """
     values = [function, *arguments]
     walk = _Walk(opaque, _MAX_VALUES, opens_sets=True, with_generated=True)
@@ -71,7 +74,10 @@ def data_digests(
 
 
 def function_digest(function: Any, actor: object) -> str | None:
-    """Return quickly `StepRow.data` for a step with only plain arguments. None: its function may have data."""
+    """Return the data digest of a step with only plain arguments, from its function's name alone.
+
+    This is a fast path for `data_digests`. It returns None if the function may hold data, as a closure does.
+    """
     if type(function) is MethodType and function.__self__ is actor:
         function = function.__func__
     if type(function) is not FunctionType or function.__dict__:
@@ -96,7 +102,7 @@ class _Walk:
         self._opens_sets = opens_sets
 
     def text_of(self, values: list[object]) -> str:
-        """Return a line for each value that has data. An opaque object leaves no trace."""
+        """Return the text to hash for some values: one entry for each value in them, except for opaque objects."""
         lines = []
         parts: list[_Part] = [("", value) for value in values]
         for name, value in islice(parts, self._max_values):
@@ -147,7 +153,7 @@ class _Walk:
 
 
 def leaf_text(value: Any) -> str | None:
-    """Return the text of a value that has no parts, and None for any other value."""
+    """Return a stable text for a simple value, such as a number, a string or a date; None for any other value."""
     cls = type(value)
     if cls is str:
         return f"{len(value)}'{value[:_MAX_TEXT]}"
@@ -181,7 +187,10 @@ def _open_sequence(value: object, base: Any) -> _Opened:
 
 
 def _open_record(record: object, layout: Layout, ignored: Container[str]) -> _Opened:
-    """The name of its class does not count, so that the class may be renamed."""
+    """Return a text for a record, and those of its fields that differ from their defaults and are not `ignored`.
+
+    The text omits the name of the record's class, so that the class may be renamed.
+    """
     attributes = layout.attributes_of(record)
     parts = []
     for name, default in layout.defaults.items():
@@ -238,7 +247,10 @@ def _unwrapped(function: Any) -> Any:
 
 
 def _is_nested(function: FunctionType) -> bool:
-    """Return whether it is a lambda or an inner function. The defaults of other functions are a part of the code."""
+    """Return whether a function is a lambda or an inner function.
+
+    Only the defaults of such a function count as data. The defaults of other functions are a part of the code.
+    """
     return "<" in function.__qualname__
 
 

@@ -1,7 +1,7 @@
-"""The digest that release 0.3.0 has saved of the records among a step's arguments: `StepRow.values`.
+"""Computes `StepRow.values`: the digest that release 0.3.0 has saved of the records among a step's arguments.
 
-Its open runs need the digest where steps of one name come in another order after the upgrade, as in `gather` over a
-set. It is computed only for such runs.
+That release's open runs need the digest where steps of one name come in another order after the upgrade, as in `gather`
+over a set. It is computed only for such runs.
 """
 
 from __future__ import annotations
@@ -20,7 +20,11 @@ _MAX_VALUES = 10_000
 
 
 def values_digest(args: Sequence[object], named: Mapping[str, object], opaque: Container[int]) -> str:
-    """Return the digest, or "" if the arguments are too large. opaque: the ids of records that do not count."""
+    """Return the digest of a step's arguments as release 0.3.0 has computed it, or "" if they are too large.
+
+    Args:
+        opaque: the ids of the records to ignore.
+    """
     #: Each value with its path of fields, its place in collections, and the ids of the values around it.
     found: list[tuple[object, str, str, tuple[int, ...]]] = []
     for name, value in (*enumerate(args), *named.items()):
@@ -50,7 +54,7 @@ def _text(value: object) -> str | None:
 
 
 def _parts(value: Any, opaque: Container[int]) -> list[tuple[str, str, object]]:
-    """Return the items or fields of a value, each with what it adds to a path and to a place."""
+    """Return the items or fields of a value, each as (".field" or "", "key:" or "", the item)."""
     cls = type(value)
     if issubclass(cls, dict):
         return [("", f"{_text(key) or plain_part(key, MAX_DEPTH)}:", item) for key, item in dict.items(value)]

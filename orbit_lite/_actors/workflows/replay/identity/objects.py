@@ -20,15 +20,15 @@ _EMPTY_FACTORIES = (list, tuple, dict, set, frozenset)
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """What the class of a record declares.
+    """The fields and the storage of a record class: a dataclass, an attrs class or a pydantic model.
 
     Attributes:
         defaults: the constant default of each field, or MISSING; sorted by name.
         generated: the fields whose default comes from a factory, such as `uuid4`.
         slots: the descriptors of the attributes that are not in `__dict__`.
-        has_dict: its objects have a `__dict__`.
-        has_copy_method: it defines `__copy__`.
-        has_finalizer: it defines `__del__`.
+        has_dict: whether instances have a `__dict__`.
+        has_copy_method: whether the class defines `__copy__`.
+        has_finalizer: whether the class defines `__del__`.
     """
 
     defaults: dict[str, object]
@@ -57,7 +57,7 @@ class Layout:
 
 
 def layout_of(value: object) -> Layout | None:
-    """Return the layout of a record, and None for any other value."""
+    """Return the layout of an instance of a dataclass, an attrs class or a pydantic model; None for any other value."""
     cls: Any = type(value)
     return _layout_of_class(cls)
 

@@ -20,7 +20,7 @@ _warned: WeakSet[object] = WeakSet()
 
 
 class Twins:
-    """The steps with such objects, in one replay of a workflow."""
+    """Detects steps that differ only in hashable objects which a replay cannot compare, and warns once per workflow."""
 
     def __init__(self, workflow: Method) -> None:
         self._workflow = workflow
@@ -28,7 +28,12 @@ class Twins:
         self._first: dict[tuple[str, Hashable], list[object]] = {}
 
     def note(self, name: str, digests: Hashable, opaque: Sequence[object]) -> None:
-        """Note the opaque objects of a step. They are compared by identity, since their `==` may do I/O."""
+        """Log a warning if an earlier step had the same name and digests, but other hashable objects in its arguments.
+
+        Args:
+            opaque: the step's objects that the digests do not cover. They are compared by identity, since their `==`
+                may do I/O.
+        """
         if self._workflow.function in _warned:
             return
         values = [value for value in opaque if _has_own_hash(type(value))]

@@ -1,12 +1,12 @@
 """Makes asyncio repeatable: given the same outcomes in the same order, a workflow's tasks do the same.
 
-    timeline   where the code stands; this is the only time that it has
+    timeline   the code's position in the run, and the only clock that the code has
     loop       the event loop
     branches   names for tasks and futures, which are the same on every Python
-    task       a task, and a cancellation that comes late for it
-    cleanup    the blocks that such a cancellation lets finish; `bytecode` finds them
+    task       a task that defers a late cancellation while it cleans up
+    cleanup    finds the blocks that a late cancellation lets finish, with the help of `bytecode`
     ending     cancels the tasks that outlive the workflow's method
-    onsets     where the exceptions in the code began
+    onsets     records the position at which each exception first appeared
 
 This package knows nothing of requests or of the rows of steps.
 """

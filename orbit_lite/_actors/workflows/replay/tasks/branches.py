@@ -1,7 +1,8 @@
-"""Names the tasks and futures of a workflow by where the code has created them.
+"""Gives the tasks and futures of a workflow names that are the same in every replay, and on every Python.
 
-Each Python runs tasks in an order of its own, and `asyncio.wait_for` starts a task only on Python 3.11. These names
-depend on neither. Rows save the names and labels of branches, so both must stay the same in every release.
+Each Python runs tasks in an order of its own, and `asyncio.wait_for` starts a task only on Python 3.11. So a name
+depends only on where the code has created the task. Rows save the names and labels of branches, so both must stay the
+same in every release.
 """
 
 from __future__ import annotations
@@ -32,13 +33,16 @@ _MAX_TEXT: Final = 512
 
 @dataclass(eq=False, slots=True)
 class Branch:
-    """A task, together with the tasks that `asyncio.wait_for` starts for it on Python 3.11."""
+    """The identity of a workflow's task, which is the same in every replay, with the task's counters.
+
+    The extra task that `asyncio.wait_for` starts on Python 3.11 shares the branch of its caller.
+    """
 
     #: Its parent's name, and its number among the parent's children, as in "0 2 1".
     name: str = "0"
     #: The position of the last step or signal that it has awaited, or that its parent had before it began.
     anchor: int = 0
-    #: By the name of a patch, the place in the code that decides it, and the last answer.
+    #: By the name of a patch: the place in the code that decides the patch, and the last answer of `patched`.
     patches: dict[str, tuple[object, bool]] = field(default_factory=dict)
     #: How many tasks it has created.
     children: int = 0
@@ -46,11 +50,12 @@ class Branch:
     futures: int = 0
     #: How many requests it has made.
     requests: int = 0
-    #: A digest of the arguments of its coroutine and of its ancestors' coroutines. It follows a task that moves.
+    #: A digest of the arguments of the task's coroutine and of its ancestors' coroutines. It identifies the task even
+    #: if changed code gives the task another name.
     label: str = ""
 
     def fork(self, coro: object) -> Branch:
-        """Return the branch of a new task."""
+        """Return the branch for a new child task that runs `coro`."""
         self.children += 1
         label = self.label
         if type(coro) is CoroutineType:
@@ -59,7 +64,7 @@ class Branch:
 
 
 def _summary(value: Any, depth: int) -> object:
-    """Return the first texts and numbers in a value, or a coroutine's name and arguments."""
+    """Return a bounded sample of the texts and numbers in a value, or of a coroutine's name and arguments."""
     cls = type(value)  # `isinstance` would ask the object, which may be a lazy proxy
     if issubclass(cls, str):
         return value[:_MAX_TEXT]
@@ -95,9 +100,9 @@ def is_nested(branch: str, other: str) -> bool:
 
 
 class Future(asyncio.Future[Any]):
-    """A future that the code has created."""
+    """A future that a workflow's code has created, with a sort key that is the same in every replay."""
 
-    #: Its rank in an `InOrder`.
+    #: The sort key in an `InOrder` set, as numbers with spaces between them.
     place: str
 
 
@@ -115,7 +120,7 @@ class InOrder(set[Any]):
 
 
 def _rank(future: object) -> list[int]:
-    """Return the key by which a task, a future or a `gather` is sorted."""
+    """Return the key that sorts tasks, futures and results of `gather` in the order of their creation."""
     rank = [int(number) for number in getattr(future, "place", "").split()]
     if rank:
         return rank

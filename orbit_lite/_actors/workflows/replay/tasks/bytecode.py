@@ -1,7 +1,9 @@
-"""Finds the `finally` and `except` blocks of a function in its bytecode. Its source may be missing, or newer.
+"""Finds the `finally` and `except` blocks of a function, so that a late cancellation can let them finish.
+
+It reads bytecode, since the source may be missing, or newer than the running code.
 
 A cancellation that has waited for a step must spare the cleanup after that step, and stop all other work. Nothing that
-happens at run time tells the two apart. Let the cancellation come during `reserve`, which then returns:
+happens at run time tells the two apart. Suppose the cancellation comes during `reserve`, which then returns:
 
     try:                                    try:
         seat = await reserve()                  seat = await reserve()
@@ -9,12 +11,13 @@ happens at run time tells the two apart. Let the cancellation come during `reser
         if seat:                            finally:
             await send(seat)                    pass
 
-Both ask for the same step next, and neither handles an exception. Only the left one may run it. Raising the
-cancellation in `reserve` would hide a seat that is taken. A trial replay that does so sees no `send` on either side.
+Both programs ask for the same step next, and neither handles an exception. Only the left program may run that step.
+Raising the cancellation in `reserve` would hide that a seat is taken. A trial replay that does so sees no `send` in
+either program.
 
-So this module reads the structure of the code. A block is cleanup if it lets an exception pass: a `finally` block, or
-an `except` block whose every branch ends in `raise`. What a clause catches plays no part, except in the replay of a
-cancellation that release 0.3.0 has saved.
+So this module reads the structure of the code. A block is *cleanup* if it lets an exception propagate: a `finally`
+block, or an `except` block whose every branch ends in `raise`. The classes that a clause catches do not matter, except
+in the replay of a cancellation that release 0.3.0 has saved.
 """
 
 from __future__ import annotations
@@ -36,12 +39,12 @@ _MATCHES = ("CHECK_EXC_MATCH", "CHECK_EG_MATCH", "JUMP_IF_NOT_EXC_MATCH")
 
 
 class Block(NamedTuple):
-    """Code that handles an exception.
+    """An `except` or `finally` block in a function's bytecode.
 
     Attributes:
-        start: the index of an instruction, which tells the block from the others in its function.
-        is_cleanup: a late cancellation lets it finish.
-        was_cleanup: the same in release 0.3.0.
+        start: the index of an instruction, which identifies the block within its function.
+        is_cleanup: whether a late cancellation lets the block finish.
+        was_cleanup: whether release 0.3.0 has let the block finish.
     """
 
     start: int
@@ -55,10 +58,10 @@ _Stack = tuple[Block, ...]
 
 @lru_cache(1024)
 def cleanup_lines(code: CodeType) -> dict[int, set[Block]]:
-    """Return the blocks of cleanup around each line that awaits in one.
+    """Map each line that awaits inside cleanup (`finally`, or `except` that re-raises) to the cleanup blocks around it.
 
     A `finally` block is compiled once for exceptions, and again for each other way into it. Only the first copy can be
-    recognized, but all have the same lines.
+    recognized, but all copies have the same line numbers.
     """
     flow = _ControlFlow(code)
     lines: dict[int, set[Block]] = {}
@@ -71,9 +74,10 @@ def cleanup_lines(code: CodeType) -> dict[int, set[Block]]:
 
 
 class _ControlFlow:
-    """The paths through a function. An instruction is known by its index.
+    """The control flow graph of a function's bytecode. Instructions are identified by their index.
 
-    CPython finds a handler in a table, and begins it with PUSH_EXC_INFO. PyPy names it in a SETUP instruction.
+    CPython finds an exception handler in a table, and begins it with PUSH_EXC_INFO. PyPy names the handler in a SETUP
+    instruction.
     """
 
     def __init__(self, code: CodeType) -> None:
@@ -97,7 +101,7 @@ class _ControlFlow:
                     self._handlers[index_at[offset]] = index_at[entry.target]
 
     def stacks(self) -> dict[int, _Stack]:
-        """Return the blocks around each instruction that can be reached."""
+        """Return the `except` and `finally` blocks around each reachable instruction, by the instruction's index."""
         stacks: dict[int, _Stack] = {0: ()}
         reached = [0]
         for index in reached:
@@ -108,7 +112,7 @@ class _ControlFlow:
         return stacks
 
     def _successors(self, index: int, stack: _Stack) -> Iterator[tuple[int, _Stack]]:
-        """Yield the instructions that can follow one, each with the blocks around it."""
+        """Yield the index of each instruction that can follow the instruction at `index`, with the blocks around it."""
         operation = self._operations[index]
         if operation == "PUSH_EXC_INFO":
             stack = (*stack, self._block_at(index + 1))
@@ -132,16 +136,16 @@ class _ControlFlow:
             yield target, stack
 
     def _skips_clause(self, jump: int) -> bool:
-        """Return whether a jump leads from an `except` clause that does not match to the next one."""
+        """Return whether a jump leads from an `except` clause that does not match to the next clause."""
         return self._operations[jump] == "JUMP_IF_NOT_EXC_MATCH" or self._operations[jump - 1] == "CHECK_EXC_MATCH"
 
     def _block_at(self, start: int) -> Block:
-        """Return a bare `except` block, which first drops the exception, or else a `finally` block."""
+        """Return the block that begins at `start`: a bare `except` if it drops the exception, else a `finally`."""
         is_bare_except = self._operations[start] == "POP_TOP"
         return Block(start, is_cleanup=not is_bare_except or self._ends_in_raise(start))
 
     def _block_of_clause(self, match: int) -> Block:
-        """Return the block that runs if the exception matches."""
+        """Return the block of the `except` clause that tests the exception at the instruction `match`."""
         jump = next(index for index in range(match, len(self.instructions)) if index in self._jumps)
         return Block(match, is_cleanup=self._ends_in_raise(jump + 1), was_cleanup=self._names_cancellation(match))
 
@@ -165,7 +169,10 @@ class _ControlFlow:
         return any(self._operations[index] == "RAISE_VARARGS" for index in reached)
 
     def _names_cancellation(self, match: int) -> bool:
-        """Return whether release 0.3.0 has taken a clause for cleanup. Its runs must replay as they ran."""
+        """Return whether an `except` clause names BaseException or CancelledError.
+
+        Release 0.3.0 has treated such a clause as cleanup, and its runs must replay as they ran.
+        """
         for index in reversed(range(match)):
             instruction = self.instructions[index]
             if not instruction.opname.startswith(("LOAD", "BUILD")):

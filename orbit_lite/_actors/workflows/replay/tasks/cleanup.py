@@ -1,4 +1,4 @@
-"""Finds the cleanup in which a task waits: the exit of an `async with`, or a block that `bytecode` has found."""
+"""Finds out whether a suspended task is cleaning up: it waits in `__aexit__`, or in a block that `bytecode` finds."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _WHOLE_FUNCTION = Block(start=0)
 
 
 def cleanup_blocks(awaited: Any) -> list[tuple[object, Block]]:
-    """Return each block of cleanup around the place at which a coroutine waits, with the coroutine that runs it."""
+    """Return the cleanup blocks inside which a coroutine is suspended, each with the coroutine that runs the block.
+
+    Cleanup is a `finally` block, an `except` block that re-raises, or the exit of an `async with`.
+    """
     blocks: list[tuple[object, Block]] = []
     caller = None
     while True:

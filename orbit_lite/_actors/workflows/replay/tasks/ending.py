@@ -1,6 +1,6 @@
 """Cancels the tasks that outlive a workflow's method, as `asyncio.run` does.
 
-Unlike that, it interrupts neither a task that cleans up already, nor a shielded task in a step.
+Unlike `asyncio.run`, it interrupts neither a task that is cleaning up already, nor a shielded task that is in a step.
 """
 
 from __future__ import annotations
@@ -11,18 +11,21 @@ from orbit_lite._actors.workflows.replay.tasks.task import Task
 
 
 class Ending:
-    """The tasks that are left after the method's end."""
+    """Cancels the tasks that are still running after a workflow's method has ended, each as soon as that is safe."""
 
     def __init__(self, tasks: Iterable[Task]) -> None:
         #: The tasks to look at, since they have begun, ended or made a request. The loop adds them.
         self.changed = dict.fromkeys(tasks)
-        #: By their parent, the tasks that clean up. Its end may end their cleanup.
+        #: The tasks that are cleaning up, by their parent. They are looked at again when the parent ends.
         self._helpers: dict[Task | None, list[Task]] = {}
         #: The tasks that wait until no shielded task is in a step.
         self._shielded: dict[Task, None] = {}
 
     def cancel_some(self) -> bool:
-        """Cancel the outermost tasks whose time has come, which may pass it on. Return False if there is none."""
+        """Cancel the outermost of the tasks that may be cancelled now. Return False if there is no such task.
+
+        A cancelled task may forward the cancellation to the tasks that it awaits.
+        """
         due = self._sort_changed()
         if not due and all(task.step is None or task.step.done() for task in self._shielded):
             due = {task: None for task in self._shielded if not task.is_cleaning_up}
@@ -35,7 +38,7 @@ class Ending:
         return bool(due)
 
     def _sort_changed(self) -> dict[Task, None]:
-        """Put aside the changed tasks that must not be cancelled yet. Return the others."""
+        """Return the changed tasks that may be cancelled now, and set aside those that are cleaning up or shielded."""
         due: dict[Task, None] = {}
         changed = list(self.changed)
         for task in changed:  # the list grows meanwhile

@@ -1,10 +1,10 @@
-"""The event loop on which a workflow's own code runs.
+"""A deterministic event loop for a workflow's own code, so that the code does the same in every replay.
 
-It has no I/O, no threads and no clock of its own. So its tasks do the same whenever they get the same outcomes in the
-same order, whichever parts of asyncio they use: `gather` and timeouts replay like all else. And it is known when the
-tasks all wait.
+The loop has no I/O, no threads and no clock of its own. So its tasks do the same whenever they get the same outcomes in
+the same order, whichever parts of asyncio they use, such as `gather` and timeouts. And the replay knows when all tasks
+wait.
 
-Sets of futures have no order that all replays and Pythons share. So the first loop wraps a private helper of
+Sets of futures have no order that all replays and Pythons share. So creating the first loop wraps a private helper of
 `asyncio.wait`, which changes nothing on other loops.
 """
 
@@ -47,7 +47,7 @@ except ImportError:
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Callbacks in a row after which the code is taken to spin.
+#: After this many callbacks in a row, the code counts as an endless loop.
 _MAX_CALLBACKS: Final = 1_000_000
 #: How often a task may catch `Suspended` and wait again.
 _MAX_THROWS: Final = 100
@@ -56,31 +56,32 @@ _MAX_TIME: Final = 1e12
 #: The prefixes of the modules whose frames are not the user's code.
 _LIBRARIES: Final = ("asyncio.", "orbit_lite._actors.")
 
-#: Coroutines that no exception ends. Python would try once more when it frees one, and never return from that.
+#: Coroutines that no exception ends. They are kept alive: freeing one would make Python try to close it, which would
+#: never return.
 _endless: list[object] = []
 
 
 class Suspended(BaseException):
-    """Unwinds the code of a run that leaves memory. The run itself goes on."""
+    """Raised inside a workflow's code to unwind it when its run leaves memory. The run itself is not ended."""
 
 
 class _Failure(NamedTuple):
-    """An exception that the code may never see."""
+    """An exception of a background task or a callback, which the workflow's code may never retrieve."""
 
     #: A task that has failed, or the exception of a callback.
     source: Task | BaseException
-    #: No earlier execution has had it.
+    #: Whether the exception occurs for the first time, and not in the replay of an earlier execution.
     is_new: bool
 
 
 class WorkflowLoop(CustomLoop):
-    """The loop of one replay. It runs only inside `run_ready`.
+    """The deterministic event loop that runs a workflow's code in one replay. It runs only inside `run_ready`.
 
     Args:
-        timeline: has its time.
-        context: for the workflow's code.
-        counts_depth: `depth` is needed, since the run has rows of release 0.2.0.
-        has_order: the run's `RunRow.has_order`.
+        timeline: supplies the loop's time.
+        context: the context variables for the workflow's code.
+        counts_depth: whether to compute `depth`, which a run with rows of release 0.2.0 needs.
+        has_order: whether `asyncio.wait` returns tasks in a fixed order. It is False if release 0.2.0 began the run.
     """
 
     # `begin` sets these three, and `unwind` deletes them, since each leads back to the loop.
@@ -90,7 +91,7 @@ class WorkflowLoop(CustomLoop):
 
     def __init__(self, timeline: Timeline, context: Context, *, counts_depth: bool, has_order: bool) -> None:
         convert_wait_sets(WorkflowLoop)
-        #: The loop does not use it. The running code finds its replay here, since it knows only its loop.
+        #: The replay that owns this loop. Only the running code uses it, to get from its loop to its replay.
         self.owner: object = None
         #: The tasks that have not ended.
         self.tasks: dict[Task, None] = {}
@@ -119,12 +120,13 @@ class WorkflowLoop(CustomLoop):
         start_timer: Callable[[int, bool], asyncio.Future[Any]],
         note_fork: Callable[[Branch], None],
     ) -> Task:
-        """Return the main task. It runs with the first `run_ready`.
+        """Create and return the workflow's main task. The task starts with the first `run_ready`.
 
         Args:
-            code: the call of the workflow's method.
-            start_timer: gets a time in milliseconds, and whether `asyncio.sleep` asks. Returns a future for that time.
-            note_fork: gets each branch that is about to start a task.
+            code: the coroutine of the workflow's method.
+            start_timer: returns a future for a timer. It gets the due time in milliseconds, and whether the timer is
+                for `asyncio.sleep`.
+            note_fork: called with each branch that is about to start a task.
         """
         self._start_timer = start_timer
         self._note_fork = note_fork
@@ -157,7 +159,11 @@ class WorkflowLoop(CustomLoop):
         return in_task if task is None else in_task + task.depth
 
     def note_wait(self, step: asyncio.Future[Any] | None) -> Branch:
-        """Note that the running task waits for a step, or else for a time or a signal. Return its branch."""
+        """Record what the running task waits for, and return the task's branch.
+
+        Args:
+            step: the future of a step, or None for a timer or a signal.
+        """
         task = self.task
         if task is None:
             return self._root
@@ -187,7 +193,7 @@ class WorkflowLoop(CustomLoop):
         """Yield the exceptions of callbacks, and of tasks that nobody has awaited.
 
         Args:
-            only_new: leave out those that an earlier execution has had.
+            only_new: leave out the exceptions that already occurred in an earlier execution of the run.
         """
         for source, is_new in self._failures:
             if only_new and not is_new:
@@ -202,11 +208,11 @@ class WorkflowLoop(CustomLoop):
     # ------------------------------------------------------------ running
 
     def run_ready(self) -> bool:
-        """Run until all tasks wait. Return False if they never do."""
+        """Run callbacks until all tasks wait. Return False if the code keeps running without ever waiting."""
         return self._as_running_loop(self._run_ready)
 
     def _as_running_loop(self, work: Callable[[], bool]) -> bool:
-        """Do work as this thread's running loop, instead of the node's."""
+        """Call `work` with this loop installed as the thread's running loop, and then restore the node's loop."""
         outer_loop = asyncio.get_running_loop()
         outer_task = asyncio.current_task(outer_loop)
         if outer_task is not None:
@@ -240,7 +246,7 @@ class WorkflowLoop(CustomLoop):
         return False
 
     def _cancel_deferred(self) -> bool:
-        """Cancel a task that has left its cleanup. Return False if there is none."""
+        """Deliver the deferred cancellations of one task that has left its cleanup. Return False if there is none."""
         while self._deferring:
             task = next(iter(self._deferring))
             del self._deferring[task]
@@ -256,7 +262,11 @@ class WorkflowLoop(CustomLoop):
         return False
 
     def _end_some(self) -> bool:
-        """Go on with what `asyncio.run` does after its coroutine. Return False if nothing can be done now."""
+        """Cancel leftover tasks, and then close async generators, as `asyncio.run` does after its coroutine has ended.
+
+        Returns:
+            False if nothing can be done now.
+        """
         if self.tasks:
             if self._ending is None:
                 self._ending = Ending(self.tasks)
@@ -269,9 +279,9 @@ class WorkflowLoop(CustomLoop):
     # ------------------------------------------------------------ leaving memory
 
     def unwind(self) -> None:
-        """End all tasks. Python cannot drop a coroutine without running its `finally` blocks, so do it now.
+        """End all tasks by throwing `Suspended` into them, and break the loop's reference cycles.
 
-        Afterwards the loop is in no cycle of references.
+        Python cannot drop a coroutine without running its `finally` blocks, so they run now.
         """
         if self.tasks:
             self._context.copy().run(self._as_running_loop, self._unwind_tasks)
@@ -287,7 +297,10 @@ class WorkflowLoop(CustomLoop):
         del self._note_fork
 
     def refuse(self) -> None:
-        """Raise Suspended for a request during `unwind`. If the code asks on and on, let it wait, which stops it."""
+        """Raise Suspended, because the code has made a request during `unwind`.
+
+        After too many such requests, return instead. The code then waits, which stops it.
+        """
         self._refusal_count += 1
         if self._refusal_count <= _MAX_THROWS:
             raise Suspended
@@ -359,11 +372,11 @@ class WorkflowLoop(CustomLoop):
         return task
 
     def _branch_for(self, coro: Coroutine[Any, Any, Any], caller: object) -> Branch:
-        """Return the branch of a new task. Raises Misuse.
+        """Return the branch for a new task. Raises Misuse if `asyncio.as_completed` starts a bare coroutine.
 
         Args:
-            coro: what the task runs.
-            caller: the function of asyncio that starts it, if any; see `asyncio_caller`.
+            coro: the coroutine that the task runs.
+            caller: the function of asyncio that starts the task, if any; see `asyncio_caller`.
         """
         if caller is asyncio.as_completed and inspect.iscoroutine(coro):
             coro.close()
@@ -380,7 +393,10 @@ class WorkflowLoop(CustomLoop):
         return parent.fork(coro)
 
     def convert_set(self, futures: set[Any]) -> set[Any]:
-        """Give a set an order. A set of tasks keeps its own in a run that release 0.2.0 has begun."""
+        """Return a set of futures from `asyncio.wait` as a set that iterates in the order of their creation.
+
+        In a run that release 0.2.0 has begun, a set of tasks is returned unchanged.
+        """
         if not self._has_order and all(isinstance(future, Task) for future in futures):
             return futures
         return InOrder(futures)
@@ -398,7 +414,10 @@ class WorkflowLoop(CustomLoop):
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Note the exception of a callback. What the garbage collector reports is noted already, or on purpose."""
+        """Record the exception of a callback.
+
+        Reports from the garbage collector are ignored: they are about errors that are recorded already, or intended.
+        """
         if "handle" in context:
             self._failures.append(_Failure(context["exception"], self._timeline.is_live))
 
@@ -421,7 +440,7 @@ def _frames() -> Iterator[FrameType]:
 
 
 def place_in_code() -> tuple[tuple[CodeType, int], ...]:
-    """Return the calls in the user's code by which the running task has come here, the innermost first."""
+    """Return the running task's call stack in the user's code, as (code object, offset) pairs, the innermost first."""
     calls = [
         (frame.f_code, frame.f_lasti)
         for frame in _frames()
@@ -452,17 +471,17 @@ def running_workflow() -> WorkflowLoop | None:
 
 
 def refuse_in_workflow(what: str) -> None:
-    """Raise Misuse in a workflow's own code.
+    """Raise Misuse if the caller is a workflow's own code, outside a step.
 
     Args:
-        what: completes "a workflow cannot".
+        what: the forbidden action, in words that follow "a workflow cannot".
     """
     if running_workflow() is not None:
         raise outside_step(what)
 
 
 def outside_step(what: str) -> Misuse:
-    """Return the error for something that only a step may do."""
+    """Return the error for a workflow that does something outside a step that only a step may do."""
     return Misuse(
         f"a workflow cannot {what} outside a step, because its code runs again after each wait and crash: write "
         "`await self.context.step(name, function, *arguments)`"

@@ -1,4 +1,4 @@
-"""Finds where the failure of a run began. All that the code has asked for since then was only cleanup.
+"""Finds the *onset* of a run's failure: the position after which the code has asked only for cleanup steps.
 
 A retry of the run needs that position. The exception that ends the run may be a later one, raised by the cleanup.
 """
@@ -10,20 +10,20 @@ import sys
 
 
 class Onsets:
-    """The positions at which the exceptions in a workflow's code were first seen."""
+    """Records the position in a run at which each exception of the workflow's code first appeared."""
 
     def __init__(self) -> None:
-        #: By its id, the position of each exception, and the exception, which keeps that id taken.
+        #: By an exception's id: its position, and the exception itself, so that the id is not reused.
         self._seen: dict[int, tuple[int, BaseException]] = {}
         #: The position since which only cancelled tasks have asked for anything.
         self._cancelled: int | None = None
 
     def note(self, error: BaseException, position: int) -> None:
-        """Note an exception that the code gets."""
+        """Record the position at which the code gets an exception, unless that exception is recorded already."""
         self._seen.setdefault(id(error), (position, error))
 
     def note_request(self, position: int) -> None:
-        """Note that the running code asks for something, and which exception it handles, if any."""
+        """Record that the code makes a request at a position, and the exception that it is handling then, if any."""
         error = sys.exception()
         if error is None:
             if self._cancelled != position:
@@ -34,28 +34,28 @@ class Onsets:
             self._cancelled = position
 
     def note_cancel(self, position: int) -> None:
-        """Note that a task gets a cancellation which it has deferred since a position."""
+        """Record that a task now gets a cancellation that it has deferred since `position`."""
         self._cancelled = min(position, self._cancelled or position)
 
     def onset_of(self, errors: list[BaseException], position: int) -> int:
-        """Return where a failure began.
+        """Return the position in the run at which a failure began.
 
         Args:
-            errors: the `chain_of` the exception that has ended the code.
-            position: where the code has ended.
+            errors: the exception that has ended the code, with its causes, contexts and members; see `chain_of`.
+            position: the position at which the code has ended.
         """
         positions = [self._seen[id(error)][0] for error in errors if id(error) in self._seen]
         positions.append(position if self._cancelled is None else self._cancelled)
         return min(positions)
 
     def clear(self) -> None:
-        """Forget the exceptions. Their tracebacks lead back to this object."""
+        """Forget all exceptions, to break the reference cycles through their tracebacks."""
         self._seen.clear()
         self._cancelled = None
 
 
 def chain_of(error: BaseException) -> list[BaseException]:
-    """Return an exception with its causes, its contexts and its members, however deep."""
+    """Return an exception and all exceptions that it leads to: causes, contexts, and members of groups, recursively."""
     chain: dict[int, BaseException] = {}
     unvisited: list[BaseException | None] = [error]
     while unvisited:

@@ -1,11 +1,11 @@
-"""A task of a workflow, which defers a cancellation that would cut its cleanup short only because it is late.
+"""Keeps a cancellation that is delivered late from cutting a workflow task's cleanup short.
 
-A step that holds the actor cannot be interrupted. So a cancellation, or the outcome that causes one, can reach the
-code after outcomes that came later. A task may have entered a `finally` block by then, which a cancellation in time
+A step that has locked the actor cannot be interrupted. So a cancellation, or the outcome that causes one, can reach the
+code after outcomes that came later. By then a task may have entered a `finally` block, which a timely cancellation
 would have let finish. Such a task defers the cancellation until it waits outside that block.
 
-For this a row says when its outcome came, and a task notes when it has entered each block of cleanup. `cleanup` says
-which blocks count.
+For this, a row saves when its outcome came, and a task records when it has entered each cleanup block. The module
+`cleanup` says which blocks count.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _Moment = tuple[int, int]
 
 
 class Deferred(NamedTuple):
-    """A cancellation that a task has yet to get."""
+    """A cancellation that is postponed until its task has finished cleaning up."""
 
     cause: Cause
     message: object
@@ -36,30 +36,31 @@ class Deferred(NamedTuple):
 
 
 class Task(asyncio.Task[Any]):
-    """A task on a workflow's loop.
+    """An asyncio task of a workflow's code, which postpones a late cancellation while it cleans up.
 
     Args:
-        coro: as for asyncio's tasks, like `options`.
-        number: its hash, so that a set of tasks has one order in all replays.
-        branch: the branch to which it belongs.
-        timeline: where the code stands.
-        deferring: the loop's tasks whose deferred cancellation may be due. The task adds itself.
-        parent: the task that has started it.
+        coro: the coroutine to run.
+        number: the task's hash, so that a set of tasks has the same order in all replays.
+        branch: the task's identity across replays.
+        timeline: the replay's time and position.
+        deferring: the loop's set of tasks whose deferred cancellation may be due. The task adds itself.
+        parent: the task that has started this task.
+        options: passed to `asyncio.Task`.
     """
 
     #: The future of its last step, unless it has waited for a time or a signal since.
     step: asyncio.Future[Any] | None = None
-    #: They stay if the task ends first.
+    #: The postponed cancellations. They stay here if the task ends before they are delivered.
     deferred: tuple[Deferred, ...] = ()
-    #: How many of its cancellations it has caught, to wait on.
+    #: How many cancellations the task has caught and then continued to wait.
     survived = 0
     #: The `WorkflowLoop.depth` at which it was created.
     depth = 0
     #: The run's time when it was created.
     born = 0
-    #: It was given to `asyncio.shield`.
+    #: Whether the task was given to `asyncio.shield`.
     is_shielded = False
-    #: The end of the workflow's method has cancelled it, or it closes a generator after that end.
+    #: Whether the end of the workflow's method has cancelled the task, or the task closes a generator after that end.
     was_ended = False
 
     def __init__(
@@ -74,17 +75,17 @@ class Task(asyncio.Task[Any]):
         **options: Any,
     ) -> None:
         self.branch = branch
-        #: Its rank in an `InOrder`.
+        #: The sort key in an `InOrder` set.
         self.place = branch.name
         self.parent = parent
-        #: Its parent has started it while cleaning up.
+        #: Whether the parent has started this task while cleaning up.
         self.is_helper: bool = parent is not None and parent.is_cleaning_up
         self._number = number
         self._timeline = timeline
         self._deferring = deferring
         #: When it last ran.
         self._woken: _Moment = (0, 0)
-        #: When it has entered each block of cleanup in which it was before it last ran.
+        #: When the task entered each cleanup block in which it was suspended before it last ran.
         self._cleanup: dict[object, _Moment] = {}
         super().__init__(coro, **options)
 
@@ -92,13 +93,13 @@ class Task(asyncio.Task[Any]):
         return self._number
 
     def add_done_callback(self, *args: Any, **named: Any) -> None:
-        """Also notice `asyncio.shield`, which leaves no other trace."""
+        """Add a callback, and note whether `asyncio.shield` is the caller, since shielding leaves no other trace."""
         if sys._getframe(1).f_code is asyncio.shield.__code__:
             self.is_shielded = True
         super().add_done_callback(*args, **named)
 
     def note_waking(self) -> None:
-        """Note that it is about to run."""
+        """Record that the task is about to run, and when it entered each cleanup block in which it is suspended."""
         timeline = self._timeline
         if not self.born:
             self.born = timeline.now
@@ -111,7 +112,10 @@ class Task(asyncio.Task[Any]):
             self._deferring[self] = None
 
     def defers(self, cause: Cause) -> bool:
-        """Return whether it waits in cleanup that it has entered after an outcome came, without knowing of that."""
+        """Return whether the task must postpone a cancellation that the outcome `cause` has triggered.
+
+        It must if it waits in a cleanup block that it entered after that outcome came, but before it was delivered.
+        """
         for coroutine, block in cleanup_blocks(self.get_coro()):
             is_cleanup = block.is_cleanup if cause.by_structure else block.was_cleanup
             time, position = self._cleanup.get((coroutine, block), self._woken)
@@ -120,7 +124,7 @@ class Task(asyncio.Task[Any]):
         return False
 
     def cancel(self, msg: Any = None) -> bool:
-        """Defer a cancellation that is late for this task."""
+        """Cancel the task, or postpone the cancellation if it is late and would interrupt the task's cleanup."""
         cause = self._timeline.cause
         if cause is not None and not self.done():
             deferred = Deferred(cause._replace(before=math.inf), msg, self.cancelling())
@@ -137,13 +141,13 @@ class Task(asyncio.Task[Any]):
         self._deferring[self] = None
 
     def _take_back(self, deferred: Deferred, awaited: asyncio.Future[Any]) -> None:
-        """Keep a cancellation that it has passed on, if nobody has raised that."""
+        """Postpone a cancellation that this task has forwarded to `awaited`, if `awaited` has postponed it, too."""
         if self.cancelling() > deferred.level and _has_deferred(awaited):
             super().uncancel()
             self._defer(deferred)
 
     def uncancel(self) -> int:
-        """Also withdraw a deferred cancellation, for a time limit or a TaskGroup that ends."""
+        """Withdraw a cancellation request, even a postponed one. A timeout or a TaskGroup calls this when it ends."""
         if self.deferred and self.cancelling() <= self.deferred[-1].level:
             self.deferred = self.deferred[:-1]
             return self.cancelling()
@@ -151,20 +155,20 @@ class Task(asyncio.Task[Any]):
 
     @property
     def is_cleaning_up(self) -> bool:
-        """Whether it handles a cancellation, or works for a task that does."""
+        """Whether the task is handling a cancellation, or was started for the cleanup of a task that is."""
         if self.deferred or any(ancestor.is_helped_by(self) for ancestor in self.ancestors()):
             return True
         is_helping = self.is_helper and self.parent is not None and not self.parent.done()
         return is_helping or self.was_ended or self.cancelling() > self.survived
 
     def is_helped_by(self, descendant: Task) -> bool:
-        """Return whether a descendant was started for the cleanup that defers this task's cancellation."""
+        """Return whether a descendant task was started for the cleanup that postpones this task's cancellation."""
         if not self.deferred or self.done():
             return False
         return descendant.born > self.deferred[0].cause.came
 
     def ancestors(self) -> Iterator[Task]:
-        """Yield the task that has started it, and so on."""
+        """Yield the task's parent, then the parent's parent, and so on."""
         task = self.parent
         while task is not None:
             yield task
