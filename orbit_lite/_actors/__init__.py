@@ -1,3 +1,3 @@
-"""Actors: their classes and references here, and all that they can do in one folder for each subject."""
+"""The actor system. Actor classes and references are defined here, and each feature has a folder of its own."""
 
 __all__: list[str] = []

@@ -1,4 +1,4 @@
-"""A call in an actor system: its stages, and how it is ended early.
+"""Tracks one actor call through its stages, and ends it early after a timeout or a shutdown.
 
 A call runs in its caller's task. To end it early, we resolve its future while it waits in a mailbox, and cancel the
 task at any other time. The task undoes our cancellation (`uncancel`) and raises an error that says what happened. A
@@ -43,7 +43,7 @@ current_call: contextvars.ContextVar[ActorCall | None] = contextvars.ContextVar(
 
 
 class Stage(enum.Enum):
-    """Where a call is, in the words of its errors."""
+    """The stage that a call has reached. Each value is the phrase that error messages use for that stage."""
 
     SEEKING = "while looking for the actor's home"
     MOVING = "while the actor moved"
@@ -54,7 +54,7 @@ class Stage(enum.Enum):
     HELD = "while earlier changes of its caller were saved"
 
 
-#: For speed: see `mailbox.IDLE`.
+#: For speed: a global is faster to read than a member of an enum.
 SEEKING: Final = Stage.SEEKING
 RUNNING: Final = Stage.RUNNING
 SAVING: Final = Stage.SAVING
@@ -64,23 +64,23 @@ _BY_CLUSTER = (Stage.SEEKING, Stage.MOVING, Stage.SAVING, Stage.HELD)
 
 
 class ActorCall:
-    """One call of one actor.
+    """One call of one actor, with all that the node tracks about it until it ends.
 
     Attributes:
         owner: the system that hosts the actor. The same reference with another owner is another actor.
-        parent: the call, of any actor, whose method makes this one and waits for it.
-        caller: the call whose method makes this one, even if it does not wait for it.
-        size: the bytes of memory that it holds.
-        deadline: a loop time.
-        arguments: their text, or immutable values.
-        id: see `InvocationRequest`.
-        attempt: see `InvocationRequest`.
-        hold: waits until the state that the method found is durable, before a call by it or its tasks may leave.
+        parent: the call, of any actor, whose method makes this call and waits for it.
+        caller: the call whose method makes this call, even if it does not wait for it.
+        size: the bytes of memory that the call holds.
+        deadline: the event loop's time at which the call expires.
+        arguments: the arguments as JSON text, or as a tuple of immutable values.
+        id: the same for all attempts of the call; see `InvocationRequest`.
+        attempt: says whether an earlier attempt may have run; see `InvocationRequest`.
+        hold: is awaited before each call that the method or its tasks make, until the actor's state is durable.
     """
 
-    #: Begins the ids of its transactions.
+    #: The prefix of the ids of the transactions that its method begins.
     transaction_prefix = ""
-    #: Whether it holds actors, although it has no turn of its own.
+    #: Whether the call keeps actors busy, although it has no turn of its own.
     holds_actors = False
 
     # Set every attribute in `__init__`. If calls add them in different orders, PyPy's JIT fails, and retries forever.
@@ -180,9 +180,9 @@ class ActorCall:
         self.arguments: JsonText | tuple[Json, ...] = ()
         #: The blocking functions that the method has begun, until their threads have left them.
         self.jobs: tuple[Job, ...] = ()
-        #: Makes the calls of its method. It gets each call, and the function that sends it.
+        #: If set, intercepts the calls that the method makes. It gets each call, and the function that sends it.
         self.intercept: Callable[[ActorCall, Callable[[], Awaitable[Json]]], Awaitable[Json]] | None = None
-        #: What its reply waits for once its changes are durable. Each takes the deadline, and may time out.
+        #: Functions that the reply awaits once the changes are durable. Each takes the deadline, and may time out.
         self.afterwards: tuple[Any, ...] = ()
         #: How often its method has called each method of each actor; see `identify`.
         self.nested: Counter[int] | None = None
@@ -219,7 +219,7 @@ class ActorCall:
 
     @property
     def needs_cluster(self) -> bool:
-        """Whether the call is on this node, and goes on once its actor has a home or a commit is durable."""
+        """Whether the call waits on this node for the cluster: for its actor's home, or for a commit."""
         return self.stage in _BY_CLUSTER and self.away is None
 
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
@@ -251,7 +251,7 @@ class ActorCall:
         return True
 
     async def wait_for(self, commit: asyncio.Future[None], stage: Stage) -> None:
-        """Hold back the reply (SAVING) or the call itself (HELD) until a commit is durable. Raises OrbitError."""
+        """Delay the call's reply (stage SAVING) or its start (HELD) until a commit is durable. Raises OrbitError."""
         if self.stage is not RUNNING:  # else its task is known
             self.enter(stage)
         self.stage = stage
@@ -274,7 +274,7 @@ class ActorCall:
             raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
 
     def circle(self) -> list[ActorCall] | None:
-        """Return the chain of calls by which the actor would wait for itself, this one last; None: it would not."""
+        """Return the chain of calls by which the actor would wait for itself, ending with this call, or None."""
         chain: list[ActorCall] = [self]
         ancestor = self.parent
         while ancestor is not None and not ancestor.is_over:
@@ -302,7 +302,11 @@ class ActorCall:
         self.jobs = tuple(job for job in self.jobs if job.done is not done)
 
     def is_own_thread(self) -> bool:
-        """Return whether the running code works for one of the jobs. Raises CommitRefused if that is abandoned."""
+        """Return whether the running code works for a thread of this call's blocking methods.
+
+        Raises:
+            CommitRefused: it does, but that thread was abandoned.
+        """
         job = current_job.get()
         if job is None or job not in self.jobs:
             return False
@@ -333,9 +337,10 @@ class ActorCall:
         return True
 
     def was_cut(self) -> bool:
-        """Undo our cancellation, and return whether the caller should get `ending`.
+        """Return whether `cut` or `expire` has cancelled the call's task, and undo that cancellation.
 
-        Return False if `cut` and `expire` were not called, or if somebody else cancelled the task, too.
+        If this returns True, the caller should get the error in `ending`. It returns False if other code has cancelled
+        the task, too.
         """
         if self.ending is None or self.task is None:
             return False

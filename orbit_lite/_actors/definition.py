@@ -1,6 +1,6 @@
 """What calls and proxies need to know about actor types: their methods, their keys and their limits.
 
-`registry` builds these descriptions, and knows every feature that a class may use. Nothing here knows one.
+`registry` builds these descriptions, and knows every feature that a class may use. This module knows no feature.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class ActorOptions(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class ActorDefinition:
-    """One kind of actor, as far as its calls are concerned. Users see its subclass `ActorType`."""
+    """The facts about an actor type that calls need: methods, keys and limits. Users see its subclass `ActorType`."""
 
     name: str
     cls: type
@@ -98,7 +98,7 @@ class ActorDefinition:
 
     @property
     def is_movable(self) -> bool:
-        """Whether rebalancing may deactivate such actors."""
+        """Whether rebalancing may deactivate actors of this type, to move them to another node."""
         if self.movable is not None:
             return self.movable
         return self.state is not None and self.options.get("idle_timeout", 0.0) is not None
@@ -130,7 +130,7 @@ class Catalog:
 
 
 def definition_of(cls: object) -> ActorDefinition | None:
-    """Return what `@actor` made of the class; None for anything else, even a subclass of an actor."""
+    """Return the definition that `@actor` attached to a class. Return None for anything else, even a subclass."""
     if not isinstance(cls, type):
         return None
     definition = vars(cls).get(DEFINITION)
@@ -138,7 +138,10 @@ def definition_of(cls: object) -> ActorDefinition | None:
 
 
 def share_upgrades(definition: ActorDefinition, *, is_hosted: bool = False) -> None:
-    """Let a type's upgrades apply wherever their classes are saved. Of its two versions, the hosted one counts."""
+    """Register an actor type's upgrades for its state and value classes, so they apply wherever those are saved.
+
+    If this process has two versions of the type, the version that it hosts (`is_hosted`) counts.
+    """
     with suppress(Exception):  # an annotation may name a class that follows; registering reports what is wrong
         saved = [(definition.name, hint_of(definition.cls, "state"), definition.upgrades)]
         saved += [
@@ -152,7 +155,7 @@ def share_upgrades(definition: ActorDefinition, *, is_hosted: bool = False) -> N
 
 
 def check_names(reference: AddressableReference, method: str) -> None:
-    """Raise InvocationFailed (INVALID_ARGUMENT, not executed) for names that are too long."""
+    """Raise InvocationFailed (INVALID_ARGUMENT, not executed) if the type name, method name or key is too long."""
     key = reference.key.value
     for what, text, limit in (
         ("actor types", reference.addressable_type, LONGEST_NAME),

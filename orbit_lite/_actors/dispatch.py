@@ -91,16 +91,17 @@ _AnySink = Callable[[Any], Awaitable[None]]
 
 #: Arguments above this size count twice while the message that brought them is kept, too.
 _LARGE = 4_096
-#: For speed: see `mailbox.IDLE`.
+#: For speed: a global is faster to read than a member of an enum.
 _IF_DURABLE = Attempt.IF_DURABLE
 #: Seconds that a full cluster takes to refuse a call: its directory first lets the nodes make room.
 _REFUSAL = 2.0
 
 
 class Dispatcher:
-    """The calls of an `ActorSystem`, which describes the arguments and adds the life cycle.
+    """The base class of `ActorSystem` that routes each call to its actor, and retries it where that is safe.
 
-    A node with shards extends `_call`, `_send` and `_note_forward`.
+    `ActorSystem` describes the constructor's arguments, and adds start, deactivation and drain. A node with shards
+    extends `_call`, `_send` and `_note_forward`.
     """
 
     def __init__(
@@ -295,7 +296,10 @@ class Dispatcher:
                 current_waits.set(None)
 
     def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
-        """Serve a call in one step; see `PassingHandler` and `at_once`. Raises as `handle`."""
+        """Run a call synchronously and return its JSON result, or return None if it needs `handle`.
+
+        This is the fast path of `calls.at_once`; see `PassingHandler`. It raises as `handle` does.
+        """
         cell = self._cells.get(reference)
         if cell is None or cell.actor_type.state is not None or self._is_draining or self._gate is not None:
             return None
@@ -304,7 +308,10 @@ class Dispatcher:
     def pass_on_at_once(
         self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
-        """Forward a call whose actor is known to live elsewhere; see `PassingHandler`."""
+        """Forward a call whose actor is known to be on another node, or return None if it needs `handle`.
+
+        This is a fast path; see `PassingHandler`.
+        """
         if reference in self._cells or not FAST or self._is_draining or self._gate is not None:
             return None
         if current_call.get() is not None:
@@ -336,7 +343,7 @@ class Dispatcher:
         self._gate = asyncio.Event()
 
     def let_in(self) -> None:
-        """Release the blocked calls. A second call has no effect."""
+        """Let the calls that `hold` has blocked go on. A second call has no effect."""
         gate = self._gate
         self._gate = None
         if gate is not None:
@@ -354,7 +361,10 @@ class Dispatcher:
         *,
         id: str = "",
     ) -> ActorCall:
-        """Create a call and count it; `InFlight.remove` must follow. Its deadline is not later than its caller's."""
+        """Create an `ActorCall` and add it to the calls in flight; `InFlight.remove` must follow.
+
+        Its deadline is not later than that of the call which waits for it.
+        """
         if timeout is None:
             timeout = self._time_limit(reference) if cell is None else cell.time_limit
         loop = self._loop
@@ -403,12 +413,12 @@ class Dispatcher:
         """Run a call in its actor's cell, or forward it. Return its result.
 
         Args:
-            call: from `_call`.
-            cell: the actor's, if it had one here just now.
-            request: as a peer sent it; then results are text, and the peer retries. None: the call is the node's own,
-                and results are values.
-            forwards: as `attempts` of `handle`.
-            pass_on: as for `handle`.
+            call: the call, as `_call` has created it.
+            cell: the actor's cell, if it had a cell here just now.
+            request: the request of a peer or client. Then results are text, and the peer retries. None for the node's
+                own calls, whose results are values.
+            forwards: how often the request was forwarded before.
+            pass_on: forwards the request as it was received, as for `handle`.
             sink: takes the values of a streaming method.
         """
         is_own = request is None
@@ -466,7 +476,7 @@ class Dispatcher:
     async def _run_on_probation(
         self, probation: Probation, call: ActorCall, cell: Cell, give: Callable[..., Any], sink: _AnySink | None
     ) -> Any:
-        """Run a call of which an earlier attempt may have run, and may have ended its node."""
+        """Run a retried call under `Probation`, because an earlier attempt may have crashed its node."""
         try:
             await probation.admit(call, is_busy=bool(cell.mailbox.current or cell.mailbox.holder))
             if self._cells.get(cell.reference) is not cell or not cell.may_run():
@@ -539,7 +549,7 @@ class Dispatcher:
         return Retries(Caller.NODE, self._backoff, call.deadline, repeat, bool(is_durable))
 
     async def _wait_for_room(self, call: ActorCall, error: OrbitError, pause: float) -> bool:
-        """Pause a call if it was refused for lack of room. Return whether it asks again."""
+        """Sleep if a call was refused because a node is overloaded. Return whether to try the call again."""
         if not (isinstance(error, OverloadedError) and error.executed is Executed.NO and error.retryable):
             return False
         self._in_flight.take_back(call)
@@ -552,8 +562,8 @@ class Dispatcher:
     async def _back_off(self, call: ActorCall, error: OrbitError, retries: Retries, *, had_cell: bool) -> None:
         """Wait until the cluster may have another home for the actor, or raise the error that ends the call.
 
-        Only a call that has failed on its way is retried: an error of the actor's cell, or of the first search for
-        its home, stands.
+        Only a call that has failed on its way to the actor is retried. An error of the actor's cell, or of the first
+        search for its home, is final.
         """
         call.has_met_outage |= has_met_outage(error)  # a later attempt may only run out of time
         was_sent = call.away is not None and call.stage is not Stage.RUNNING
@@ -599,7 +609,12 @@ class Dispatcher:
         self.stats.method(name).failed(kind, monotonic() - began)
 
     async def _noting(self, request: Awaitable[_Result], call: ActorCall | None = None) -> _Result:
-        """Await a request of the running code, and `note_failure` if it fails. call: the one that it makes."""
+        """Await a request, and if it fails, note whether an outage of the database has caused that.
+
+        Args:
+            request: the request of the running code.
+            call: the actor call that the request makes, if any.
+        """
         began = monotonic()
         try:
             return await request
@@ -676,7 +691,7 @@ class Dispatcher:
         return await self._noting(self.transactions.outcome(id))
 
     async def _query(self, query: Asked, *, timeout: float | None = None) -> Any:
-        """See `Finder`."""
+        """Answer a query over saved actors or runs, from any event loop; see `Finder`."""
         limit = self.config.invocation_timeout if timeout is None else timeout
         home = self._home
         if home is not None and home.is_elsewhere():
@@ -716,7 +731,10 @@ def is_new_work() -> bool:
 
 
 def _follows_actor(call: ActorCall, error: OrbitError) -> bool:
-    """Return whether a call has not begun because its actor cannot be here now. If so, let it look again."""
+    """Return whether a call failed before it began because its actor cannot run here now.
+
+    If so, also reset the call, so that it can look for the actor again.
+    """
     if not isinstance(error, LeaseExpired | StorageError | IndexNotReady) or call.stage in (
         Stage.RUNNING,
         Stage.SAVING,

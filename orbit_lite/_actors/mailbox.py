@@ -10,7 +10,7 @@ States, and what may happen in them:
     LOCKED        a transaction holds the actor, and none of its calls runs: its next call begins at once, others wait;
                   `unlock` ends that, and gives the next its turn
     RETIRING      calls wait again, for the next activation: `retired` says whether there will be one
-    CLOSED        over
+    CLOSED        no call may enter any more
 
 The first call of a transaction locks the actor until `unlock`. Among transactions the oldest goes first, so that they
 never deadlock (wound-wait: Rosenkrantz, Stearns, Lewis 1978): an older one aborts a younger holder (`is_wanted`), a
@@ -44,7 +44,7 @@ __all__ = ["BUSY", "IDLE", "Mailbox", "MailboxState"]
 
 
 class MailboxState(enum.Enum):
-    """Where an actor is in its life cycle."""
+    """The state of an actor's mailbox, from before its activation until after its deactivation."""
 
     NEW = "new"
     ACTIVATING = "activating"
@@ -68,15 +68,15 @@ class Mailbox:
     """The running and the waiting calls of one actor.
 
     Args:
-        capacity: how many calls may wait behind the running one.
-        capacity_bytes: the memory that they may hold together. A single call may hold more.
-        system_methods: tells which calls bring no new work, and so may pass the capacity.
+        capacity: how many calls may wait behind the running call.
+        capacity_bytes: the memory that the waiting calls may hold together. A single call may hold more.
+        system_methods: tells which calls bring no new work, and so may exceed the capacity.
 
     Attributes:
         holder: the transaction that has locked the actor.
-        is_moving: waiting calls get no turn, except those of the holder. So the mailbox becomes IDLE while calls wait,
-            and `retire` must follow at once.
-        holds_readers: read-only calls wait, too, so that the running ones come to an end.
+        is_moving: the actor is leaving this node, so only the holder's calls get a turn. The mailbox then becomes IDLE
+            while calls wait, and `retire` must follow at once.
+        holds_readers: new read-only calls wait too, so that the running read-only calls come to an end.
     """
 
     __slots__ = (
@@ -113,7 +113,7 @@ class Mailbox:
 
     @property
     def depth(self) -> int:
-        """Calls that wait."""
+        """The number of calls that wait."""
         return len(self._waiting)
 
     @property
@@ -166,7 +166,7 @@ class Mailbox:
         return False
 
     def _is_new_work(self, call: ActorCall) -> bool:
-        """Return whether a call neither comes from accepted work, nor drives, awaits or stops such work."""
+        """Return whether a call is subject to the capacity. Calls of, or about, steps and scheduled calls are not."""
         if call.is_accepted or self._system_methods.serves_accepted_work(call.method):
             return False
         return not is_from_accepted_work(call.identify())
@@ -186,7 +186,10 @@ class Mailbox:
 
     @property
     def has_plain_calls(self) -> bool:
-        """Whether any running or waiting call is outside a transaction, or of one that older ones cannot wound."""
+        """Whether a call here could be in a deadlock that the rule for transactions (the older wins) cannot break.
+
+        That is a running or waiting call outside any transaction, or a lock of a transaction that cannot be aborted.
+        """
         if self.current is not None if self.holder is None else self.holder.id.startswith(PROTECTED):
             return True
         return len(self._waiting) > len(self._rivals)
@@ -198,9 +201,9 @@ class Mailbox:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether an older transaction waits for the holder to end.
+        """Whether an older transaction waits for the transaction that has locked the actor.
 
-        A new attempt of the same transaction also counts, if this node missed the end of the previous one.
+        A new attempt of the same transaction also counts, if this node missed the end of the previous attempt.
         """
         holder = self.holder
         if holder is None or not self._waiting or self.runs_hook or holder.id.startswith(PROTECTED):
@@ -224,7 +227,7 @@ class Mailbox:
 
     @property
     def running(self) -> tuple[ActorCall, ...]:
-        """Calls that run."""
+        """The calls that have the turn now."""
         return () if self.current is None else (self.current, *self._beside)
 
     @property
@@ -239,7 +242,7 @@ class Mailbox:
         return call if call.is_reading and self.let_in(call) else None
 
     def let_in(self, call: ActorCall) -> bool:
-        """Give a waiting call its turn beside the running one, which waits for it. Return False if it does not wait."""
+        """Let a waiting call run at the same time as the running call. Return False if that is not possible now."""
         if self.state is not BUSY or self.holder is not None or call not in self._waiting:
             return False
         self._remove(call)
@@ -247,9 +250,9 @@ class Mailbox:
         return True
 
     def finish(self, call: ActorCall | None = None) -> ActorCall | None:
-        """End the turn of a running call; None means the only running call. Return the next call.
+        """End the turn of a running call, and return the call whose turn is next.
 
-        Return None if no call waits, or if others still run.
+        Return None if no call waits, or if other calls still run. `call` may be None if only one call runs.
         """
         if self.state is not BUSY:
             raise self._illegal("finish")
@@ -267,13 +270,13 @@ class Mailbox:
         return None
 
     def lock(self, transaction: TransactionContext) -> None:
-        """Lock the actor for a transaction that the running method or hook has begun, which itself continues."""
+        """Lock the actor for a transaction that its running method or hook has begun. That method keeps its turn."""
         if not (self.state is BUSY or self.runs_hook) or self.holder is not None:
             raise self._illegal("lock")
         self.holder = transaction
 
     def unlock(self) -> ActorCall | None:
-        """Release the transaction's lock. Return the call whose turn it is; None: a call runs, or none waits."""
+        """Release the transaction's lock. Return the call whose turn is next, or None if a call runs or none waits."""
         if self.holder is None or not (self.state in (MailboxState.LOCKED, BUSY) or self.runs_hook):
             raise self._illegal("unlock")
         self.holder = None

@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.actors`.
+"""Keeps the deprecated ways of using `orbit_lite.actors` working, with warnings.
 
 Handlers and invokers of earlier releases return a result's value, where the library now expects its JSON text.
 """
@@ -20,7 +20,7 @@ _TEXT = frozenset({"str", str(str), "str | None", "Optional[str]", "typing.Optio
 
 
 def give_values(instance: Any, method: str) -> None:
-    """Let a method of one of our objects return values, since an old program has made the object."""
+    """Patch a method of a library object to return parsed values instead of JSON text, as old programs expect."""
     new = getattr(instance, method)
 
     async def old(*arguments: Any, **named: Any) -> Json:
@@ -30,7 +30,7 @@ def give_values(instance: Any, method: str) -> None:
 
 
 class AsText:
-    """A handler or invoker like the given one, whose method returns text.
+    """Wraps a user's handler or invoker, so that its method returns JSON text even if it was written to return values.
 
     The method's annotation tells what it returns: `Json` means values, and `JsonText` or `str` means text. Otherwise
     its first result other than None decides. A stray value among texts is encoded, and changes no later reply.
@@ -82,7 +82,7 @@ def register(new: Callable[..., Any], self: object, /, **given: Any) -> Any:
 
 
 def actor(access: Any, addressable_type: str | None, key: object) -> Any:
-    """Return what `ActorAccess.actor` does for a call without its first argument."""
+    """Serve the deprecated call `actor(addressable_type=…)`: warn, and return the actor's reference."""
     if addressable_type is None:
         raise TypeError("actor() needs an actor's class, or the name of its type")
     warn("actor(addressable_type=)", "pass the type by position")
@@ -90,7 +90,7 @@ def actor(access: Any, addressable_type: str | None, key: object) -> Any:
 
 
 def ignore_annotation(function: object, name: str, problem: str) -> None:
-    """Report an annotation that is ignored, as all used to be. The log has it, too, since Python hides the warning."""
+    """Warn that an annotation is unusable and ignored. Log that too, because Python hides the warning by default."""
     advice = f"{problem}. Until you correct it, values pass as plain JSON"
     warn_about(function, f"The unusable annotation of {name!r}", advice)
     logging.getLogger("orbit_lite.actors").warning("the annotation of %r is ignored: %s", name, advice)

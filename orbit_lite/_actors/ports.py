@@ -30,7 +30,7 @@ class OtherNodes(Invoker, Protocol):
         ...
 
     def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
-        """Yield the updates of one attempt of a subscription. Close the generator to end it."""
+        """Connect once to a topic on another node, and yield its updates. Close the generator to unsubscribe."""
         ...
 
 
@@ -46,20 +46,28 @@ class ActorCaller(Finder, Protocol):
         timeout: float | None = None,
         keyed_id: str = "",
     ) -> Json:
-        """Return the method's result. timeout: seconds; None = the caller's default. Raises OrbitError.
+        """Call an actor's method, and return its result. Raises OrbitError.
 
-        keyed_id: the call's id if it has an idempotency key; see `_actors.idempotency`.
+        Args:
+            reference: the actor.
+            method: the method's name.
+            args: its arguments, as JSON values.
+            timeout: the time limit in seconds; None means the caller's default.
+            keyed_id: the call's id if it has an idempotency key; see `_actors.idempotency`.
         """
         ...
 
     def stream(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
-        """Yield the values of a method that is an async generator. timeout: seconds for all of them."""
+        """Yield the values of a method that is an async generator. `timeout` is the seconds for all values together."""
         ...
 
     def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
-        """Make one attempt of a subscription, and try for the caller's time limit to begin it; see `follow`."""
+        """Connect once to a topic, and yield its updates in batches; see `follow`, which reconnects.
+
+        It tries to connect for as long as the caller's time limit allows.
+        """
         ...
 
     async def run_transaction(

@@ -31,7 +31,7 @@ MAKE_STUB = "__orbit_stub__"
 
 
 class Proxy:
-    """An actor, wherever it lives. Each actor class has a subclass with its methods."""
+    """A stand-in for an actor on any node, whose methods call that actor. Each actor class gets its own subclass."""
 
     __slots__ = ("_caller", "_idempotency_key", "_reference", "_timeout")
 
@@ -63,7 +63,10 @@ class Proxy:
 
 
 class Address(NamedTuple):
-    """What a proxy stands for. A proxy has no public attributes for that: they would hide its actor's methods."""
+    """The actor behind a proxy, and the options of the proxy's calls.
+
+    A proxy has no public attributes for these, because they would hide its actor's methods.
+    """
 
     caller: ActorCaller
     reference: AddressableReference
@@ -73,12 +76,12 @@ class Address(NamedTuple):
 
 
 def address_of(proxy: Proxy) -> Address:
-    """Return what a proxy stands for."""
+    """Return the actor behind a proxy, and the options of the proxy's calls."""
     return Address(proxy._caller, proxy._reference, proxy._actor_type, proxy._timeout, proxy._idempotency_key)
 
 
 def reference_of(proxy: Proxy) -> AddressableReference:
-    """Return the actor of a proxy."""
+    """Return the reference of the actor behind a proxy."""
     return proxy._reference
 
 
@@ -101,7 +104,7 @@ def with_wrapped_caller(original: _HasCaller, wrap: Callable[[ActorCaller], Any]
 
 
 def proxied_type(name: str) -> ActorDefinition | None:
-    """Return the newest type of this name to which this process has made a proxy."""
+    """Return the newest actor type of this name for which this process has made a proxy, or None."""
     for proxy in reversed(Proxy.__subclasses__()):
         if proxy._actor_type.name == name:
             return proxy._actor_type
@@ -126,9 +129,18 @@ def invoke_once(
 def proxy_to(
     cls: type, key: Key | str | int | None, caller: ActorCaller, timeout: float | None, idempotency_key: str = ""
 ) -> Any:
-    """Return an actor of this class. timeout: seconds for each call; None = the caller's default.
+    """Return a proxy for the actor of this class and key.
 
-    Raises ConfigurationError if `@actor` does not decorate the class, and InvocationFailed for a key of another kind.
+    Args:
+        cls: the actor's class.
+        key: the actor's key.
+        caller: the node or client that makes the calls.
+        timeout: seconds for each call; None means the caller's default.
+        idempotency_key: the key for each call, if any.
+
+    Raises:
+        ConfigurationError: `@actor` does not decorate the class.
+        InvocationFailed: the key is of another kind than the type allows.
     """
     proxy: type[Proxy] | None = vars(cls).get(_PROXY_ATTRIBUTE)
     if proxy is None:
@@ -147,7 +159,7 @@ def proxy_to(
 
 
 def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., Any]:
-    """Return the stub for a method."""
+    """Return the proxy's version of a method: a function that sends the call to the actor."""
     make_stub: Callable[[Method], Callable[..., Any]] | None = getattr(method.function, MAKE_STUB, None)
     if make_stub is not None:
         return make_stub(method)
@@ -155,7 +167,7 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
     is_plain = all(form is None or form.plain is not None for _, form in method.takes)
 
     def written(args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Json]:
-        """Return the arguments as JSON. The actor's node checks those that are plain."""
+        """Return the arguments as JSON values. Plain arguments are not checked here, but on the actor's node."""
         if named:
             args = by_position(method, args, named)
         if is_plain:
@@ -203,7 +215,7 @@ def by_position(method: Method, args: Sequence[Any], named: Mapping[str, Any]) -
 
 
 def raise_original(failed: InvocationFailed, errors: Sequence[type[Exception]]) -> None:
-    """Raise the exception that the method raised, if its class registers it."""
+    """Re-raise the original exception behind a failed call, if its class is among the actor's `errors`."""
     raised = read_exception(failed.raised, errors)
     if raised is not None:
         object.__setattr__(raised, "__cause__", failed)  # PyPy's `raise … from` cannot set it in a frozen dataclass

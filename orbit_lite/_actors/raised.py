@@ -1,6 +1,6 @@
-"""Exceptions that keep their class on the way to the caller, because the actor's class registers them.
+"""Sends an exception to the caller with its class intact, if the actor's class registers it in `errors`.
 
-They travel as JSON: the name of the registered class, the `args`, and the attributes. Among the attributes, names with
+It travels as JSON: the name of the registered class, the `args`, and the attributes. Among the attributes, names with
 two underscores say which subclass it is and how values were converted; a caller that does not know them skips them.
 The caller's copy is made without calling `__init__`, which may take other arguments.
 """
@@ -26,7 +26,7 @@ __all__ = ["Cut", "read_exception", "registered_class", "values_of", "write_exce
 #: An exception travels in the metadata of the reply, which must stay small.
 _LONGEST = 4_096
 
-#: The names of its class and of that one's bases below the registered one, each with its module.
+#: The attribute that lists the exception's class and its bases below the registered class, each with its module.
 CLASSES = "__classes__"
 #: For an attribute, or the position of an argument: one of `_TYPES`, `_CUT`, or "." and the attribute whose annotation
 #: has converted it.
@@ -47,20 +47,23 @@ _RELEASED_AS = {
 
 
 class Cut(str):
-    """The text that has arrived in place of a value."""
+    """A text that replaces a value of an exception, because the value was too large or had no JSON form."""
 
     __slots__ = ()
 
 
 def values_of(error: BaseException) -> dict[str, Any]:
-    """Return an exception's arguments, by their positions, and its attributes."""
+    """Return an exception's arguments and attributes in one dict. The arguments have the keys "0", "1", and so on."""
     attributes = {name: getattr(error, name) for name in _slots(type(error)) if hasattr(error, name)} | vars(error)
     args = {str(position): arg for position, arg in enumerate(error.args)}
     return args | {name: value for name, value in attributes.items() if not name.startswith("__")}
 
 
 def registered_class(error: BaseException, classes: Sequence[type[BaseException]]) -> type[BaseException] | None:
-    """Return the nearest class of the error among these, if any. The library's own errors count only by name."""
+    """Return the error's class or its nearest base among `classes`, or None.
+
+    An OrbitError matches only a class that is itself an OrbitError, and not a base such as Exception.
+    """
     found = next((cls for cls in type(error).__mro__ if cls in classes), None)
     return None if found is None or (isinstance(error, OrbitError) and not issubclass(found, OrbitError)) else found
 
@@ -68,9 +71,14 @@ def registered_class(error: BaseException, classes: Sequence[type[BaseException]
 def write_exception(
     error: BaseException, registered: type[BaseException] | None = None, longest: int = _LONGEST
 ) -> str:
-    """Return the exception as ASCII text. registered: its base that callers know, if that is not its class.
+    """Encode an exception as ASCII JSON text. Return "" if it cannot be made short enough.
 
-    A value that is too large, or has no JSON, is replaced by the start of its text. Empty if even that is too long.
+    A value that is too large, or has no JSON form, is replaced by the start of its text, or by its type's name.
+
+    Args:
+        error: the exception.
+        registered: the base class that callers know, if that is not the exception's own class.
+        longest: the most characters of the result.
     """
     cls = type(error)
     registered = registered or cls
@@ -91,7 +99,10 @@ def write_exception(
 
 
 def saved_name(cls: type) -> tuple[str, str]:
-    """Return the module and name for `CLASSES`. Runs save these, so they must not change when our files move."""
+    """Return the module and name under which an exception class is saved.
+
+    Runs save these names, so those of the library's classes must not change when its files move.
+    """
     if cls.__module__.startswith("orbit_lite.") and "._" in cls.__module__:
         name = cls.__qualname__.lstrip("_")
         return _RELEASED_AS.get(name, ("orbit_lite", name))
@@ -99,7 +110,7 @@ def saved_name(cls: type) -> tuple[str, str]:
 
 
 def _written(cls: type, key: str, value: object, attributes: dict[str, Any]) -> tuple[Any, str]:
-    """Return a value as JSON, and its entry for `_FORMS`."""
+    """Return one value of an exception as JSON, and the name of its conversion, which is saved in `_FORMS`."""
     names = [f".{name}" for name, item in attributes.items() if name == key or (key.isdigit() and item is value)]
     for how in [*names, *(name for name, kind in _TYPES.items() if isinstance(value, kind)), ""]:
         with suppress(OrbitError):
@@ -112,12 +123,15 @@ def _written(cls: type, key: str, value: object, attributes: dict[str, Any]) -> 
 
 
 def _cut(value: object) -> tuple[str, str]:
-    """An object's own text may hold what the actor's author never meant to send."""
+    """Return the short text that replaces a value, and the conversion `_CUT`.
+
+    Only a string is quoted. Another object's text may hold what the actor's author never meant to send.
+    """
     return quote(value, 100) if isinstance(value, str) else f"<{type(value).__name__}>", _CUT
 
 
 def _annotation(cls: type, how: str) -> Any:
-    """Return the annotation for an entry of `_FORMS`: that of an attribute, or of the parameter of that name."""
+    """Return the type that an entry of `_FORMS` names: a plain type, or an attribute's or parameter's annotation."""
     if not how.startswith("."):
         return _TYPES.get(how, Any)
     if (hint := hint_of(cls, how[1:], None)) is not None:
@@ -135,9 +149,9 @@ def _slots(cls: type) -> list[str]:
 
 
 def read_exception(text: str, classes: Sequence[type[BaseException]]) -> BaseException | None:
-    """Rebuild the exception from its text; None: it is none of these classes.
+    """Rebuild an exception from the text of `write_exception`. Return None if it is none of these classes.
 
-    Of a subclass that this program does not have, it returns the nearest base.
+    If this program lacks the exception's subclass, the result is an instance of the nearest base.
     """
     try:
         name, args, attributes = parse_strictly(text)

@@ -76,7 +76,7 @@ class _Durable(Protocol[_State]):
 
 
 class _Transact(Protocol):
-    """`ActorAccess.transact`, whose own type variables mypy cannot solve together with those of `step`."""
+    """The type of `ActorAccess.transact` as an argument of `step`. mypy cannot solve the real signature there."""
 
     def __call__(self, function: Any, *args: Any, id: None = ..., timeout: None = ...) -> Awaitable[Any]: ...
 
@@ -89,7 +89,7 @@ def _actor_type(cls: type) -> ActorType:
 
 
 def indexes_of(cls: type) -> Indexes:
-    """Return the fields of an actor class's state. The class need not be registered where it is only queried."""
+    """Return the indexed fields of an actor class's state. The class need not be registered where it is queried."""
     if (indexes := vars(cls).get(_INDEXES)) is None:
         if (states := _actor_type(cls)._state_type({})) is None:
             raise InvalidQuery(f"{cls.__name__} has no `state`, so nothing of it is saved")
@@ -98,7 +98,7 @@ def indexes_of(cls: type) -> Indexes:
 
 
 def transaction_id(id: object) -> str:
-    """Return the text of an id that a caller has chosen. Raises ParseError."""
+    """Check the id that a caller has chosen for a transaction, and return it as text. Raises ParseError."""
     return _chosen_id(id, "a transaction's id")
 
 
@@ -174,7 +174,7 @@ class ActorAccess:
     __slots__ = ()
 
     def _way(self) -> ActorCaller:
-        """Return the underlying caller."""
+        """Return the node or client through which the calls are made."""
         raise NotImplementedError
 
     @overload
@@ -466,7 +466,7 @@ class ActorContext(ActorAccess):
         self._retire = retire
         #: Set if a node hosts the actor.
         self._cell: Cell | None = None
-        #: Set if it is durable, too.
+        #: Set if a node hosts the actor, and the actor is durable.
         self.recorder: Turns | None = None
 
     @property

@@ -45,13 +45,17 @@ _HOOKS = ("on_activate", "on_deactivate")
 
 @dataclass(frozen=True, slots=True)
 class ActorType(ActorDefinition):
-    """One kind of actor. key: the only kind of key that its actors have; None = any kind.
-
-    errors: exceptions that keep their class on the way to the caller. upgrades: migrate older states. state: how its
-    state is kept; None: it has none. make: returns a new instance.
+    """An actor class as `@actor` has inspected it: its name, methods and options.
 
     Registration reads the class's annotations and sets `state` and `make`. Any earlier, annotations might use names
     that are not yet defined, and instances might need objects that do not yet exist.
+
+    Attributes:
+        key: the only kind of key that its actors have; None allows any kind.
+        errors: the exceptions that keep their class on the way to the caller.
+        upgrades: functions that migrate older states.
+        state: how its state is saved; None if it has no state.
+        make: returns a new instance.
     """
 
     _events: Form | None = None
@@ -61,7 +65,11 @@ class ActorType(ActorDefinition):
     _given: Mapping[str, Any] = field(default_factory=dict, repr=False, compare=False)
 
     def registered(self, given: Mapping[str, Any]) -> ActorType:
-        """Return the type as a node hosts it. given: constructor arguments. Raises ConfigurationError."""
+        """Return a copy of the type that a node can host, with its annotations read. Raises ConfigurationError.
+
+        Args:
+            given: the keyword arguments for the class's constructor.
+        """
         has_collections = check_collections(self.cls)
         try:
             if given or _has_constructor(self.cls):  # the signature of `object` costs a start several milliseconds
@@ -158,7 +166,7 @@ def actor(
 
 
 def actor_type_of(cls: object) -> ActorType | None:
-    """Return the type that `@actor` made of the class; None for anything else, even a subclass of an actor."""
+    """Return the `ActorType` that `@actor` attached to a class. Return None for anything else, even a subclass."""
     definition = definition_of(cls)
     return definition if isinstance(definition, ActorType) else None
 
@@ -202,7 +210,7 @@ def _can_be_called(function: FunctionType) -> bool:
 
 
 def _functions(cls: type) -> Iterator[tuple[str, FunctionType]]:
-    """Yield the functions of a class and its bases, each name as attribute look-up finds it."""
+    """Yield the name and function of each method of a class and its bases, leaving out overridden methods."""
     seen: set[str] = set()
     for base in cls.__mro__[:-1]:
         for name, value in vars(base).items():
@@ -213,20 +221,24 @@ def _functions(cls: type) -> Iterator[tuple[str, FunctionType]]:
 
 
 class ActorGroup:
-    """The base of `Jobs`. Whatever hosts an actor class also takes a group, and then hosts each of its classes."""
+    """A group of actor classes, such as `Jobs`. It is accepted wherever a class is, and stands for all its classes."""
 
     def _classes(self) -> list[type]:
-        """Return at least one class. Raises ConfigurationError."""
+        """Return the group's actor classes, of which there is at least one. Raises ConfigurationError."""
         raise NotImplementedError
 
 
 def classes_in(entries: Iterable[type | ActorGroup]) -> list[type]:
-    """Return these classes, and those of these groups. Raises ConfigurationError."""
+    """Return the actor classes in `entries`, with each group replaced by its classes. Raises ConfigurationError."""
     return [cls for entry in entries for cls in (entry._classes() if isinstance(entry, ActorGroup) else [entry])]
 
 
 class ActorRegistry:
-    """The actor types of one node. on_register: gets each new class and `given`, and raises to refuse them."""
+    """The actor types that one node hosts.
+
+    Args:
+        on_register: is called with each new class and its constructor arguments, and raises to refuse them.
+    """
 
     def __init__(self, on_register: Callable[[type, Mapping[str, Any]], None] | None = None) -> None:
         self._on_register = on_register
@@ -235,10 +247,14 @@ class ActorRegistry:
 
     @old_calls.register
     def register(self, cls: type | ActorGroup, /, **given: Any) -> ActorType:
-        """Add a class that `@actor` decorates. given: constructor arguments. A second call has no effect.
+        """Add a class that `@actor` decorates, and return its type. A second call has no effect.
 
-        It also takes a group of `Jobs`, and then returns the type of the last job. Raises ConfigurationError for any
-        other class, and for a second class of the same name.
+        Args:
+            cls: the class. It may also be a group of `Jobs`, and then the result is the type of the last job.
+            given: the keyword arguments for the class's constructor.
+
+        Raises:
+            ConfigurationError: the class is no actor, or another class has the same type name.
         """
         added = [self._add(member, given, self._on_register) for member in classes_in([cls])]
         return added[-1]
@@ -279,7 +295,7 @@ class ActorRegistry:
         return cast("ActorType | None", self._catalog.types.get(addressable_type))  # only `_add` adds any
 
     def key_kind(self, addressable_type: str) -> KeyKind:
-        """Return the kind of key that a bare text stands for: STRING unless the type says otherwise."""
+        """Return the kind of key as which to read a key given as text: the type's declared kind, or else STRING."""
         return self._declared_kind(addressable_type) or KeyKind.STRING
 
     def _declared_kind(self, addressable_type: str) -> KeyKind | None:
@@ -288,7 +304,7 @@ class ActorRegistry:
 
     @property
     def types(self) -> tuple[str, ...]:
-        """Names in the order of registration."""
+        """The names of the registered types, in the order of registration."""
         return tuple(self._catalog.types)
 
     def __contains__(self, addressable_type: object) -> bool:

@@ -12,13 +12,13 @@ _Result = TypeVar("_Result")
 
 
 async def in_transaction_span(function: Callable[..., object], work: Awaitable[_Result]) -> _Result:
-    """Run a transaction in a span."""
+    """Await a transaction inside a tracing span that is named after its function."""
     with span(f"transaction {getattr(function, '__name__', '')}".rstrip()):
         return await work
 
 
 async def in_span(reference: AddressableReference, method: str, work: Awaitable[_Result]) -> _Result:
-    """Do the work of an actor's call in a span."""
+    """Await an actor's call inside a tracing span that is named after its type and method."""
     kind = reference.addressable_type
     attributes = {"orbit.actor.type": kind, "orbit.actor.key": str(reference.key), "orbit.actor.method": method}
     with span(f"{kind}.{method}", attributes):

@@ -57,13 +57,20 @@ class BadState(SerializationError):
 
 @dataclass(frozen=True, slots=True)
 class StateType:
-    """How the states of one actor class are made, written and read.
+    """Describes how the states of one actor class are created, encoded and decoded.
 
-    new: returns the state of an actor without a record. default: the bytes of that state; None: they may differ from
-    run to run. is_init_constant: the actor has no `__init__`, which might give it any state.
+    The values of a collection are saved in the same way, with their own `name`, `upgrades_in` and `upgraded`.
 
-    The values of a collection are saved in the same way, with their own `name` and `upgrades_in` for messages, and
-    their own way to apply an upgrade, `upgraded`.
+    Attributes:
+        cls: the class of the state.
+        new: returns the state of an actor without a record.
+        form: converts a state to JSON, or encodes a protobuf message.
+        upgrades: functions that migrate older states, oldest first.
+        default: the bytes of a new state; None if they may differ from run to run.
+        is_init_constant: the actor has no `__init__`, which might give it any state.
+        name: what error messages call the value.
+        upgrades_in: where error messages tell the user to put an upgrade.
+        upgraded: applies one upgrade to the saved fields; None for the usual way.
     """
 
     cls: type
@@ -77,18 +84,21 @@ class StateType:
     upgraded: Callable[[dict[str, Any], Upgrade], dict[str, Any]] | None = None
 
     def dump(self, state: Any) -> bytes:
-        """See `StateCodec.write`."""
+        """Encode a state as bytes. Raises SerializationError if it would not be read back equal."""
         return StateCodec(self).write(state, None)
 
     def load(self, record: bytes) -> Any:
-        """See `StateCodec.read`."""
+        """Decode a state from saved bytes. Raises SerializationError, or ClusterError if a newer class wrote them."""
         return StateCodec(self).read(record)
 
 
 class StateCodec:
-    """Reads and writes the state of one active actor, and keeps the fields that its classes do not know.
+    """Reads and writes the state of one active actor, and keeps the saved fields that its classes do not know.
 
-    has_snapshots: it may keep a snapshot of a large state, and with that a reference to each of its parts.
+    Args:
+        states: describes the state's class.
+        has_snapshots: the codec may keep a snapshot of a large state, to see quickly that it has not changed. A
+            snapshot holds a reference to each part of the state.
     """
 
     __slots__ = (
@@ -119,18 +129,24 @@ class StateCodec:
 
     @property
     def has_unknown(self) -> bool:
-        """Whether it keeps fields that the classes do not know."""
+        """Whether the codec keeps saved fields that today's classes do not know."""
         return bool(self._run.unknown)
 
     @property
     def gaps(self) -> Sequence[Gap]:
-        """How the objects of the last `read` differ from their classes."""
+        """The differences that the last `read` has found between the saved objects and today's classes."""
         return self._run.gaps
 
     def begin(self, record: bytes | None, initial: object) -> tuple[Any, bytes | None]:
-        """Return the actor's first state, and its bytes; None instead of them: it must be saved before anyone sees it.
+        """Create the state with which an activation begins.
 
-        record: the saved state, if any. initial: the value that the actor's `__init__` has given to `state`, if any.
+        Args:
+            record: the saved state, if any.
+            initial: the value that the actor's `__init__` has given to `state`, if any.
+
+        Returns:
+            The state and its bytes. The bytes are None if another activation would get other values, so that the state
+            must be saved before anyone sees it.
         """
         states, self._is_checking = self._type, False  # what was saved must open, and a default need not be valid
         if record is not None:
@@ -151,10 +167,14 @@ class StateCodec:
         return state, written if is_lasting else None
 
     def read(self, record: bytes | None) -> Any:
-        """Return the state that these bytes stand for; None stands for a new one.
+        """Decode a state from its saved bytes. For None, return a new state.
 
-        Raises SerializationError, or ClusterError if a newer class wrote them. After `begin` it is a rollback, which
-        succeeds even if a validator has changed its mind, as one may that looks at the clock.
+        After `begin`, a read is a rollback. It then succeeds even if a validator now refuses the state, as a validator
+        may that looks at the clock.
+
+        Raises:
+            SerializationError: the bytes do not fit the class.
+            ClusterError: a newer class wrote them.
         """
         states, form = self._type, self._type.form
         run = self._run = Run(STATE)
@@ -192,7 +212,7 @@ class StateCodec:
         return state
 
     def _fields(self, record: bytes) -> dict[str, Any]:
-        """Return the record's fields as today's class has them."""
+        """Parse a saved record, apply the upgrades that it lacks, and return its fields."""
         cls, upgrades, run = self._type.cls, self._type.upgrades, self._run
         fields, done = unpack(record, run)
         if done > len(upgrades):
@@ -209,9 +229,14 @@ class StateCodec:
         return fields
 
     def write(self, state: Any, last: bytes | None) -> bytes:
-        """Return the bytes of a state, the same for equal states whose dicts have the same order.
+        """Encode a state as bytes. Equal states get the same bytes, if their dicts have the same order.
 
-        last: the bytes of the state before it. Raises SerializationError if it would not be read back equal.
+        Args:
+            state: the state to encode.
+            last: the bytes of the previous state, if any.
+
+        Raises:
+            SerializationError: the state would not be read back equal.
         """
         if self._snapshot is not None and self._snapshot.matches(state):
             self._is_read = True
@@ -233,7 +258,7 @@ class StateCodec:
         return all(form is None or form.plain is not None for _, form in method.takes)
 
     def drop_snapshot(self) -> None:
-        """Let the next `write` convert the state. A snapshot misses what a thread changes while it is taken."""
+        """Make the next `write` encode the state anew. A snapshot misses what a thread changes while it is taken."""
         self._snapshot = None
 
     def _write(self, state: Any, last: bytes | None) -> bytes:
@@ -264,7 +289,10 @@ class StateCodec:
         return with_stamp(pack(fields, len(self._type.upgrades), run), self._stamp)
 
     def _checked(self, form: Conversion, state: Any, written: bytes, last: bytes | None) -> bytes:
-        """Read the bytes back, and return them, or others if the state's constructors must not change its fields."""
+        """Check that a state's bytes read back unchanged, and return the bytes to save. Raises BadState.
+
+        If the state's constructors change fields on reading, encode it again in a form that keeps them from doing so.
+        """
         other = StateCodec(self._type)
         other._stamp = self._stamp
         other._run.is_checking, other._run.violations = self._is_checking, self._run.violations
@@ -287,7 +315,12 @@ def _changes(one: bytes, other: bytes) -> list[str]:
 
 
 def show_state(data: bytes, states: StateType | None) -> str:
-    """Return a saved state as JSON text; empty if it cannot be read. states: its StateType; None: unknown here."""
+    """Return a saved state as JSON text for operators, or "" if it cannot be read.
+
+    Args:
+        data: the saved bytes.
+        states: describes the state's class; None if this process does not know it.
+    """
     if states is not None and not isinstance(states.form, Conversion):
         return write_json(states.form.to_json(states.load(data)))
     try:
@@ -302,10 +335,17 @@ def show_state(data: bytes, states: StateType | None) -> str:
 def state_type(
     actor: type, upgrades: Sequence[Upgrade] = (), given: Mapping[str, Any] | None = None
 ) -> StateType | None:
-    """Return the StateType for an actor class's `state`; None: it has none, or one that is a plain attribute.
+    """Return the `StateType` for an actor class's `state`, or None if it has no state that is saved.
 
-    given: the arguments of its constructor. A `state` that cannot be saved is a plain attribute, with a warning.
-    Raises ConfigurationError instead if the class can only have meant it to be saved.
+    A `state` that cannot be saved is treated as a plain attribute, with a warning.
+
+    Args:
+        actor: the actor's class.
+        upgrades: functions that migrate older states.
+        given: the arguments of the actor's constructor.
+
+    Raises:
+        ConfigurationError: the state cannot be saved, and the class can only have meant it to be saved.
     """
     if not any("state" in annotations_of(base) for base in actor.__mro__):
         value = getattr(actor, "state", None)
@@ -368,7 +408,7 @@ def _saved(actor: type, annotation: Any, upgrades: tuple[Upgrade, ...], given: M
 
 
 def as_field(name: str, whole: Conversion) -> Conversion:
-    """Make an object of a value whose JSON may be anything."""
+    """Wrap a conversion so that its JSON, which may be any value, becomes the only field of a JSON object."""
     return replace(
         whole,
         dump=lambda value, run: {name: whole.dump(value, run)},

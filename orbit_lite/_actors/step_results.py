@@ -1,7 +1,7 @@
-"""The result of a step: the JSON of any result, and beside it the notes for what that JSON lacks.
+"""Encodes the result of a workflow step as JSON, with notes beside it for the details that JSON cannot hold.
 
-Only the step's own workflow reads it, so it can keep more than a reply: time zones, and the floats that JSON has no
-number for. Those stand in the JSON as the texts "nan", "inf" and "-inf".
+Only the step's own workflow reads the result, so it can keep more than a reply: time zones, and the floats that JSON
+has no number for. Those floats stand in the JSON as the texts "nan", "inf" and "-inf".
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _FLOAT: Final = {"float": True}
 
 
 def write_step_result(value: object, form: Form | None, name: str) -> str:
-    """Return a line with the JSON, and a line with the notes if there are any. Raises SerializationError."""
+    """Encode a step's result as a line of JSON, and a line of notes if it needs any. Raises SerializationError."""
     written = value if form is None else form.dump(value, name, keeps_notes=True)
     try:
         text = render_json(written, name)
@@ -35,7 +35,7 @@ def write_step_result(value: object, form: Form | None, name: str) -> str:
 
 
 def _floats_as_texts(value: Any, name: str, depth: int) -> Any:
-    """Return a copy, with its notes."""
+    """Return a copy of a JSON value in which NaN and the infinities are texts, each with a note that it is a float."""
     value = as_builtin(value)
     if isinstance(value, float) and not math.isfinite(value):
         return noted(float.__repr__(value), _FLOAT, Run(RESULT))
@@ -52,7 +52,7 @@ def _floats_as_texts(value: Any, name: str, depth: int) -> Any:
 
 
 def read_step_result(text: str, notes: str, form: Form | None, name: str, stamp: str) -> Any:
-    """Undo `write_step_result`, given its two lines. Raises SerializationError."""
+    """Decode a step's result from the two lines of `write_step_result`. Raises SerializationError."""
     value = parse_result(text)
     if not notes:
         return value if form is None else form.load(value, name, stamp=stamp)

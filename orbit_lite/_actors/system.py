@@ -74,11 +74,15 @@ _JUST_NOW = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ActorView:
-    """An actor as operators see it.
+    """A description of one active actor, for status reports.
 
-    state: a MailboxState's value. mailbox_depth: calls that wait. idle: seconds since the last call ended, 0 while one
-    runs. method: the one that runs. transaction: id of the one that holds the actor. waited: seconds that the next call
-    has waited.
+    Attributes:
+        state: the value of its `MailboxState`.
+        mailbox_depth: the number of calls that wait.
+        idle: the seconds since its last call ended; 0 while a call runs.
+        method: the name of the method that runs, if any.
+        transaction: the id of the transaction that has locked the actor, if any.
+        waited: the seconds that the next call has waited.
     """
 
     reference: AddressableReference
@@ -93,7 +97,13 @@ class ActorView:
 
 @dataclass(frozen=True, slots=True)
 class ActorsDrained:
-    """What a drain did: calls that ended by themselves, calls that were cut off, actors deactivated."""
+    """The counts of what a drain did.
+
+    Attributes:
+        finished: the calls that ended by themselves.
+        cancelled: the calls that were cut off.
+        deactivated: the actors that were deactivated.
+    """
 
     finished: int = 0
     cancelled: int = 0
@@ -103,14 +113,22 @@ class ActorsDrained:
 class ActorSystem(Dispatcher):
     """Runs the actors of one node; implements InvocationHandler for peers and ActorCaller for the node's own program.
 
-    registry: types hosted here; more may be registered at any time. invoker: calls other nodes. directory: says where
-    each actor lives. records: keep the state of durable actors; None: this node hosts none, and runs no transactions.
-    coordinators: reaches the transactions of other nodes; None: there are no other nodes. backoff: between the attempts
-    of a call to another node; None: no retries. idempotent: the methods, as `/Type/method`, that are retried even if
-    they may have run.
+    `start` begins the sweep for idle actors, and `drain` or `close` ends the system. Or use `async with`.
 
-    deadlocks: finds calls that wait for each other. `start` begins the sweep for idle actors, `drain` and `close`
-    end the system; or use `async with`.
+    Args:
+        node_id: this node.
+        registry: the types hosted here. More may be registered at any time.
+        invoker: calls other nodes.
+        directory: says where each actor lives.
+        records: the store for the state of durable actors. With None, this node hosts no durable actors, and runs no
+            transactions.
+        coordinators: reaches the transactions of other nodes; None if there are no other nodes.
+        config: the settings.
+        backoff: the pauses between the attempts of a call to another node; None for no retries.
+        idempotent: the methods, as `/Type/method`, that are retried even if they may have run.
+
+    Attributes:
+        deadlocks: finds calls that wait for each other.
     """
 
     @old_calls.actor_system
@@ -216,7 +234,7 @@ class ActorSystem(Dispatcher):
         return ActorRef(self, AddressableReference.of(addressable_type, key))
 
     def _subscribe(self, topic: Topic) -> Attempt:
-        """See `ActorCaller`."""
+        """Connect once to a topic, and yield its updates in batches; see `ActorCaller`."""
         return self._subscribers.subscribe(topic)
 
     async def start(self) -> None:
@@ -241,7 +259,11 @@ class ActorSystem(Dispatcher):
     async def deactivate_idle(self, *, now: float | None = None) -> int:
         """Deactivate the actors whose idle timeout has passed, and idle actors that belong to another node now.
 
-        now: the loop time, by which idleness is measured. Returns how many there were.
+        Args:
+            now: the event loop's time, by which idleness is measured.
+
+        Returns:
+            The number of deactivated actors.
         """
         moment = asyncio.get_running_loop().time() if now is None else now
         if self._ownership.permit() is None:
@@ -294,7 +316,10 @@ class ActorSystem(Dispatcher):
             await self._population.retire(cell for cell in batch if cell.may_run())
 
     async def _read_again(self, references: Sequence[AddressableReference]) -> None:
-        """Like `reactivate`, for actors whose records may have changed or gone back. It interrupts no outside step."""
+        """Make actors reload their records, which may have changed or gone back to an earlier version.
+
+        An actor with workflows is deactivated only if its record really differs, so that no step is interrupted.
+        """
         cells = list(filter(None, map(self._cells.get, references)))
         with_workflows = self.registry._workflows.programs
         checked = [cell for cell in cells if cell.actor_type.name in with_workflows]
@@ -303,7 +328,7 @@ class ActorSystem(Dispatcher):
         await _check_records(checked)
 
     async def _check_working(self) -> None:
-        """Let the actors whose steps run read their records again, if a stranger has claimed them."""
+        """Check the records of actors with running steps, and end those that a node of another cluster has claimed."""
         working = filter(self._workflows.is_working, self._cells.values())
         await _check_records([cell for cell in working if cell.durable is not None])
 
@@ -325,7 +350,7 @@ class ActorSystem(Dispatcher):
             await asyncio.sleep(0.002)
 
     async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
-        """End activations at once that an operator's claims have outdated; see `Lifecycle.supersede`."""
+        """End at once the activations that began before an operator's claims, given as (actor, epoch) pairs."""
         for reference, epoch in claims:
             cell = self._cells.get(reference)
             if cell is not None:
@@ -347,10 +372,14 @@ class ActorSystem(Dispatcher):
                     await self._population.leave_where(lambda _: True)
 
     async def give_way(self, limit: float = 0.0) -> int:
-        """End the actors that this node may not run any more: cut off their calls, deactivate them.
+        """End the actors that this node may not run any more: cut off their calls, and deactivate them.
 
-        limit: seconds until other nodes may run them, and so the time for `on_deactivate`. 0: others may run them
-        already, so `on_deactivate` is skipped: what it would save is out of date. Returns how many there were.
+        Args:
+            limit: the seconds until other nodes may run them, and so the time for `on_deactivate`. With 0, others may
+                run them already, so `on_deactivate` is skipped: what it would save is out of date.
+
+        Returns:
+            The number of such actors.
         """
         if self._workflows.loaded is not None:
             self._workflows.loaded.cold.cut_off()
@@ -380,9 +409,11 @@ class ActorSystem(Dispatcher):
         return len(lost)
 
     async def _finish_steps(self, timeout: float, has_successors: bool) -> ActorsDrained:
-        """Before `drain`, begin no more steps, and give the running steps `timeout` seconds. Calls are still served.
+        """Before `drain`, begin no more steps, and wait for the running steps. Calls are still served.
 
-        has_successors: other nodes take over the actors whose runs would have to wait meanwhile.
+        Args:
+            timeout: the seconds that the running steps get.
+            has_successors: other nodes take over the actors whose runs would have to wait meanwhile.
         """
         workflows = self._workflows.load()
         workflows.begin_no_steps()
@@ -468,7 +499,7 @@ class ActorSystem(Dispatcher):
 
     @property
     def in_flight(self) -> int:
-        """Calls that run or wait here."""
+        """The number of calls that run or wait here."""
         return len(self._in_flight)
 
     def count(self, addressable_type: str | None = None) -> int:
@@ -489,7 +520,7 @@ class ActorSystem(Dispatcher):
         return [_view(cell) for cell in islice(cells, limit)]
 
     def view(self, reference: AddressableReference) -> ActorView | None:
-        """Return one actor; None: it is not active here."""
+        """Return a description of one actor, or None if it is not active here."""
         cell = self._cells.get(reference)
         return None if cell is None else _view(cell)
 
@@ -540,7 +571,7 @@ def _queue_class() -> type:
 
 
 def _host_queues(registry: ActorRegistry, batcher: Batcher) -> dict[type, Callable[[], object]]:
-    """Let a registry have the type of the queues, from its first queue on. Return `Hooks.makers`.
+    """Register the actor type of queues in a registry as soon as it has a queue. Return the `Hooks.makers` for it.
 
     A registry may serve several actor systems. So it keeps no batcher: each system makes the instances with its own.
     """
@@ -566,7 +597,7 @@ async def _check_records(cells: Sequence[Cell]) -> None:
 
 
 def _is_elsewhere(cell: Cell) -> bool:
-    """Return whether the actor belongs to another node now. `give_way` ends actors that have an epoch."""
+    """Return whether an actor without an epoch belongs to another node now. `give_way` handles those with an epoch."""
     return not cell.epoch and not cell.may_run()
 
 

@@ -1,4 +1,4 @@
-"""Tells the lower floors how to treat the methods that features add to actors, without naming the features.
+"""Tells the lower layers how to treat *system methods*: the methods that workflows and queues add to actors.
 
 Such a method has a "$" in its name, which no method of a class has. A node must judge a call by that name alone, since
 it may forward the call without knowing the actor's class.
@@ -11,21 +11,21 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class SystemMethods:
-    """The kinds of system methods, by their names."""
+    """Classifies by name the methods that the library adds to actors, such as those that start or await a run."""
 
-    #: The names of those by which nodes drive accepted work.
+    #: The names of the methods by which nodes drive accepted work.
     driving: frozenset[str] = frozenset()
-    #: The endings of those that only wait for the end of accepted work, for any time.
+    #: The suffixes of the methods that only wait for the end of accepted work, for any time.
     waiting: tuple[str, ...] = ()
-    #: The endings of those that bring work to accept.
+    #: The suffixes of the methods that bring new work to accept.
     starting: tuple[str, ...] = ()
-    #: The endings of those that stop accepted work.
+    #: The suffixes of the methods that stop accepted work.
     stopping: tuple[str, ...] = ()
 
     def only_waits(self, method: str) -> bool:
-        """Return whether a method only waits for accepted work."""
+        """Return whether a method only waits for the end of saved work, such as a workflow's run."""
         return method.endswith(self.waiting)
 
     def serves_accepted_work(self, method: str) -> bool:
-        """Return whether a method brings no new work, so that a full mailbox must take it."""
+        """Return whether a method drives, awaits or stops work that is already saved. A full mailbox must take it."""
         return method in self.driving or method.endswith(self.waiting + self.stopping)

@@ -47,16 +47,16 @@ class TracedActorSystem(ActorSystem):
         return work if moment() is None else in_span(request.reference, request.method, work)
 
     def run_at_once(self, *call: Any) -> str | None:
-        """See `PassingHandler`. A traced call takes the regular path, which creates spans."""
+        """Try the synchronous fast path, but return None for a traced call: only the regular path creates spans."""
         return super().run_at_once(*call) if moment() is None else None
 
     def pass_on_at_once(self, *call: Any) -> Awaitable[JsonText] | None:
-        """See `run_at_once`."""
+        """Try the fast path for forwarding, but return None for a traced call: only the regular path creates spans."""
         return super().pass_on_at_once(*call) if moment() is None else None
 
 
 def traced(system: type[ActorSystem], ratio: float | None) -> Callable[..., ActorSystem]:
-    """Return a factory for such an actor system with spans; the class itself if `ratio` is None."""
+    """Return a factory for the actor system class with tracing added, or the class itself if `ratio` is None."""
     if ratio is None:
         return system
     return partial(type(system.__name__, (TracedActorSystem, system), {}), Tracing(ratio))

@@ -1,1 +1,4 @@
-"""How accepted work waits for busy actors. Such work is saved already, as a scheduled call is, and must get done."""
+"""Lets accepted work wait for busy actors without failing or crowding out other calls.
+
+*Accepted work* is saved already, and so must get done: a scheduled call, or a step of a workflow.
+"""

@@ -1,9 +1,9 @@
-"""Lets a few pieces of accepted work at a time go to each actor. The others wait here, the oldest first.
+"""Limits how many steps and scheduled calls go to one actor at a time. The others wait here, the oldest first.
 
-So mailboxes stay short for callers and cancellations, and few transactions compete. The bound is for each actor, which
-runs one call at a time anyway, and who waits here holds no actor. So it keeps nothing from running that could. It also
-keeps the reruns of transactions from growing with the load. A bound for the whole node could deadlock runs that wait
-for each other.
+So mailboxes stay short for callers and cancellations, and few transactions compete. The limit is for each actor, which
+runs one call at a time anyway, and work that waits here has locked no actor. So the limit delays nothing that could
+run. It also keeps the reruns of transactions from growing with the load. A limit for the whole node could deadlock runs
+that wait for each other.
 """
 
 from __future__ import annotations
@@ -16,15 +16,21 @@ from heapq import heappop, heappush
 
 from orbit_lite.errors import OverloadedError, quote
 
-#: Seconds in a slot from which its actor counts as slow, and gets fewer slots.
+#: An actor counts as slow, and gets fewer slots, if a slot was in use for so many seconds.
 _SLOW = 1.0
-#: With so many waiting in all, a line of this length takes no more: the rest waits on disk.
+#: Once `_MOST_WAITING` wait in all, a line of `_LONG_LINE` takes no more work. The rest waits on disk.
 _MOST_WAITING, _LONG_LINE = 10_000, 100
 
 
 @dataclass(slots=True)
 class _Line:
-    """holders: with the times when they got their slots. queue: a heap by age."""
+    """The slots of one actor, and the work that waits for them.
+
+    Attributes:
+        slots: how many pieces of work may go to the actor at once.
+        holders: the work that has a slot, each with the time at which it got the slot.
+        queue: the waiting work, as a heap with the oldest first.
+    """
 
     slots: int
     holders: dict[object, float] = field(default_factory=dict)
@@ -32,7 +38,17 @@ class _Line:
 
 
 class Admission:
-    """first, most: the slots of an actor, which grow while it is quick. waiting: how many wait for any."""
+    """A semaphore for each actor, which limits the steps and scheduled calls that go to the actor at once.
+
+    The number of an actor's slots grows while the actor is quick, and shrinks while it is slow.
+
+    Args:
+        first: the slots with which an actor begins.
+        most: the most slots of an actor.
+
+    Attributes:
+        waiting: how many pieces of work wait for a slot of any actor.
+    """
 
     def __init__(self, first: int, most: int) -> None:
         self.waiting = 0
@@ -54,7 +70,16 @@ class Admission:
         return who in line.holders
 
     async def enter(self, actor: Hashable, who: object, since: int) -> None:
-        """Wait for a slot. `leave` must follow, even if this is cancelled. Raises OverloadedError: come back later."""
+        """Wait for a slot of an actor. `leave` must follow, even if this is cancelled.
+
+        Args:
+            actor: the actor to which the work goes.
+            who: identifies the work.
+            since: when the work began. The oldest work gets the next slot.
+
+        Raises:
+            OverloadedError: too much work waits already, so the caller should come back later.
+        """
         if self.try_enter(actor, who):
             return
         queue = self._lines[actor].queue
@@ -69,12 +94,12 @@ class Admission:
             self.waiting -= 1
 
     def waiting_for(self, actor: Hashable) -> int:
-        """Return how many wait for a slot of an actor."""
+        """Return how many pieces of work wait for a slot of an actor."""
         line = self._lines.get(actor)
         return 0 if line is None else len(line.queue)
 
     def leave(self, actor: Hashable, who: object) -> None:
-        """Pass a slot on, if `who` has one."""
+        """Release the slot that `who` has at an actor, if any, and give it to the oldest waiting work."""
         if (line := self._lines.get(actor)) is None or (began := line.holders.pop(who, None)) is None:
             return
         if line.queue:

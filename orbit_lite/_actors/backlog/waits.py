@@ -1,8 +1,10 @@
-"""Gives accepted work back the time that its calls wait for actors, threads, homes or commits, on any node.
+"""Keeps steps and scheduled calls from timing out only because they have waited in queues.
 
-Only the actor's node knows whether a call waits or runs. So calls that last are looked at now and then, and quick ones
-cost no message. A deadline that is sent cannot move, so such a call travels with `SPARE` seconds more. Its sender keeps
-the true limit, and its receiver watches it in turn, with the calls that it makes.
+Their time limits are extended by the time that their calls wait for actors, threads, homes or commits, on any node.
+
+Only the actor's node knows whether a call waits or runs. So long calls are checked now and then, and quick calls cost
+no message. A deadline that is sent cannot move, so such a call travels with `SPARE` seconds more. Its sender keeps the
+true limit, and its receiver watches it in turn, with the calls that it makes.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from orbit_lite._actors.idempotency import is_from_accepted_work
 from orbit_lite.errors import Executed, TimeoutError
 from orbit_lite.model import AddressableReference, InvocationRequest, JsonText
 
-#: Those of the accepted work to which the running code belongs.
+#: The `Waits` of the step or scheduled call to which the running code belongs.
 current_waits: ContextVar[Waits | None] = ContextVar("orbit_lite.waits", default=None)
 
 #: How often the calls are looked at within a time limit.
@@ -35,23 +37,26 @@ _USUAL_CALL = 1.0
 _MAX_PROBES = 16
 #: The longest wait on another node, in seconds.
 SPARE = 86_400.0
-#: Seconds after which a wait is taken for a deadlock, if it holds actors and no search can tell.
+#: Seconds after which a wait is presumed to be a deadlock, if the waiter keeps actors busy and no search can tell.
 PRESUMED_DEADLOCK = 3_600.0
 
 
 def is_accepted_work() -> bool:
-    """Return whether the running code belongs to an attempt at accepted work that has not ended."""
+    """Return whether the running code belongs to an unfinished attempt at a step or a scheduled call."""
     waits = current_waits.get()
     return waits is not None and not waits.is_closed
 
 
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
-    """Return whether another node has added `SPARE` to a call's limit. An inherited deadline may have cut some off."""
+    """Return whether the sending node has added `SPARE` seconds to a call's time limit.
+
+    An inherited deadline may have cut some of them off, so half of `SPARE` is enough.
+    """
     return timeout > SPARE / 2 and (request.transaction is not None or is_from_accepted_work(request.call_id))
 
 
 class Probes:
-    """Bounds the probes of one actor system: the questions to other nodes whether a call waits there."""
+    """Limits how many probes one actor system sends at once. A probe asks another node whether a call waits there."""
 
     def __init__(self) -> None:
         #: By `Waits.actor_type`, the number of attempts whose calls waited at the last look.
@@ -59,7 +64,10 @@ class Probes:
         self._slots = asyncio.Semaphore(_MAX_PROBES)
 
     async def ask(self, probe: Callable[[], Awaitable[bool]], patience: float) -> bool:
-        """Return whether a call waits. If its probe gets no turn in time, so many calls last that it is taken to."""
+        """Send a probe when a slot is free, and return its answer: whether the call waits.
+
+        If no slot is free within `patience` seconds, return True: with so many long calls, this call presumably waits.
+        """
         try:
             async with asyncio.timeout(patience):
                 await self._slots.acquire()
@@ -72,7 +80,7 @@ class Probes:
 
 
 class Detector(NamedTuple):
-    """What the node's search for deadlocks lends, since it knows how to ask other nodes."""
+    """The functions of the node's deadlock detector with which `Waits` finds out whether a call waits."""
 
     spawn: Callable[[Coroutine[Any, Any, None], str], object]
     waits_here: Callable[[ActorCall], bool]
@@ -81,7 +89,9 @@ class Detector(NamedTuple):
 
 
 class Waits:
-    """The calls of one attempt at accepted work. `close` must follow.
+    """Watches the calls of one attempt at a step or scheduled call, and extends its time limits while they wait.
+
+    `close` must follow.
 
     Args:
         actor_type: the type to whose backlog the attempt belongs while it waits.
@@ -108,7 +118,7 @@ class Waits:
         self._pause = _MAX_PAUSE if seconds is None else min(seconds / _LOOKS, _MAX_PAUSE)
         self.calls: dict[ActorCall, asyncio.Timeout | None] = {}  # with the limits of `send`
         self._timer: asyncio.TimerHandle | None = None
-        self._probes: Probes | None = None  # while it counts among their `waiting`
+        self._probes: Probes | None = None  # set while the attempt is counted in `Probes.waiting`
         self._extended = 0.0  # seconds that were given back
         self.is_closed = False
         #: Whether a request of the attempt has met an outage of the database; see `calls.outages`.
@@ -117,7 +127,7 @@ class Waits:
         self.has_failed_request = False
 
     def watch(self, call: ActorCall, now: float, seconds: float, detector: Detector) -> None:
-        """Note a new call, with the loop's time and the call's time limit."""
+        """Start to watch a new call. `now` is the event loop's time, and `seconds` is the call's time limit."""
         if not self.is_closed:
             self.calls[call] = None
             call.late_at = now + _USUAL_CALL
@@ -129,7 +139,7 @@ class Waits:
                 self._look_sooner(detector, self._timer, now)
 
     async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
-        """Send a call to another node with a long time limit, and keep the true one here, where it can grow."""
+        """Send a call to another node with a very long time limit, and enforce the true, extendable limit here."""
         limit = asyncio.timeout(timeout if call in self.calls else None)
         if call in self.calls:
             self.calls[call] = limit
@@ -143,7 +153,7 @@ class Waits:
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
 
     def _look_sooner(self, detector: Detector, timer: asyncio.TimerHandle, now: float) -> None:
-        """Bring the next look forward, which might else come after the limit of a nested call."""
+        """Bring the next check for waiting calls forward, so that it comes before a nested call's time limit ends."""
         if timer.when() > now + self._pause:
             timer.cancel()
             self._look_later(detector, now)
@@ -183,7 +193,10 @@ class Waits:
         return await detector.probes.ask(probe, next_look - asyncio.get_running_loop().time())
 
     def _extend(self, waiting: list[ActorCall], seconds: float, *, is_counted: bool = False) -> None:
-        """Extend the limits of these calls, of those that wait for them, and of the attempt unless `is_counted`."""
+        """Add `seconds` to the time limits of the waiting calls, and of the calls that wait for them.
+
+        Also extend the attempt's own limits, unless `is_counted` says that they were extended for this period already.
+        """
         if not waiting:
             return
         if not self._extended:  # for the rest of the wait after the last look

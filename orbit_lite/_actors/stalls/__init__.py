@@ -1,1 +1,1 @@
-"""User code that blocks: `@blocking` for the code that says so, and the search for the code that does not."""
+"""User code that blocks: ways to run it outside the event loop, and the search for code that blocks the loop."""

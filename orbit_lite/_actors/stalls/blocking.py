@@ -1,8 +1,8 @@
-"""`@blocking`: a plain function as a coroutine function whose body runs on a thread.
+"""`@blocking`, which turns a plain function into a coroutine function whose body runs on a thread.
 
-To everything else it is an `async def` method, so it has an ordinary turn. The one difference is that nothing can
-cancel a thread. So a call knows its jobs, and if it ends before them, its caller gets the error at once, while its
-actor stays busy and is rolled back only after them; see `calls.serving`.
+To all other code it is an `async def` method, so it has an ordinary turn. The one difference is that nothing can cancel
+a thread. So a call knows its jobs. If the call ends before them, its caller gets the error at once, but its actor stays
+busy, and is rolled back only after the jobs have ended; see `calls.serving`.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ def _run_outside_pool(work: Callable[[], _Result]) -> _Result:
 
 async def _run(threads: Threads, call: ActorCall, work: Callable[[], Any]) -> Any:
     turn = current_turn.get()
-    if turn is not None and turn.call is not call:  # that of a durable caller
+    if turn is not None and turn.call is not call:  # the turn is that of a durable caller
         turn = None
     if turn is not None:
         turn.turns.background.catch_up()

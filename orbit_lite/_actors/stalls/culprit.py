@@ -1,4 +1,4 @@
-"""Finds the call that an event loop is running, from another thread. It reads the stack, so calls pay nothing."""
+"""Finds the actor call that an event loop is running, from another thread. It reads the stack, so calls pay nothing."""
 
 from __future__ import annotations
 
@@ -19,14 +19,24 @@ _HOOKS = tuple(runner.__code__ for runner in Lifecycle.HOOK_RUNNERS)
 
 
 class Culprit(NamedTuple):
-    """call: None if the code belongs to no actor. frames: those of the call or callback, the outermost first."""
+    """The code that an event loop is running at one moment.
+
+    Attributes:
+        call: the actor call, or None if the code belongs to no actor.
+        frames: the stack frames of the call or callback, the outermost first.
+    """
 
     call: ActorCall | None
     frames: list[FrameType]
 
 
 def culprit_of(frame: FrameType | None, base: CodeType | None) -> Culprit | None:
-    """Return what a thread with this stack runs; None: no callback. base: the code from which its loop calls them."""
+    """Return the call or callback that an event loop's thread is running, or None if it runs no callback.
+
+    Args:
+        frame: the innermost frame of the thread.
+        base: the code from which the loop calls its callbacks.
+    """
     frames: list[FrameType] = []
     while frame is not None:
         if (call := _call_of(frame)) is not None or frame.f_code is base:
@@ -51,6 +61,6 @@ def _call_of(frame: FrameType) -> ActorCall | None:
 
 
 def _first(frame: FrameType, cls: type[_T], skipped: int = 0) -> _T | None:
-    """Return a frame's first argument or variable of this class, whatever its name is, after `skipped` ones."""
+    """Return a frame's first argument or local variable of this class, ignoring the first `skipped` variables."""
     values = map(frame.f_locals.get, frame.f_code.co_varnames[skipped:] + frame.f_code.co_cellvars)
     return next((value for value in values if issubclass(type(value), cls)), None)

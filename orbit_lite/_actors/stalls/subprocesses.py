@@ -1,4 +1,4 @@
-"""`in_subprocess`: a plain function as a coroutine function whose body runs in a worker process; see `workers`."""
+"""`in_subprocess`, which turns a plain function into a coroutine function that runs in a worker process."""
 
 from __future__ import annotations
 
@@ -56,7 +56,13 @@ def in_subprocess(function: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
 
 
 def wrap_for_worker(function: Any, name: str, *, annotated: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
-    """See `in_subprocess`. name, annotated: the user's function, which `function` is or calls."""
+    """Return an async function that runs `function` in a worker process. This implements `in_subprocess`.
+
+    Args:
+        function: the user's function, or a wrapper that calls it.
+        name: the name of the user's function.
+        annotated: the user's function, whose return annotation says how a step saves the result.
+    """
     if "<" in name:
         raise Misuse(f"a worker process cannot import `{name}`: give `in_subprocess` a module's top-level function")
 
@@ -88,7 +94,13 @@ def wrap_for_worker(function: Any, name: str, *, annotated: Any) -> Callable[...
 
 
 async def _run(threads: Threads, work: WorkerCall, step: StepJobs | None) -> Any:
-    """Return the result of a call. step: the one that consists of this call, if any."""
+    """Run a call in a worker process, and return its result. A cancellation kills the process.
+
+    Args:
+        threads: the pool whose thread waits for the worker.
+        work: the call.
+        step: the workflow step that consists only of this call, if any.
+    """
     if threads.workers is None:
         threads.workers = Workers(threads.node_address())
     # Such a step has done nothing while it waits. So it can be left to another node.

@@ -1,9 +1,9 @@
 """The threads on which the blocking functions of one actor system run.
 
-job     one run of a function, and the step that it belongs to
+job     one run of a function, and the workflow step that it belongs to
 pool    gives jobs their threads
 places  decides which job is next
-pace    holds back jobs that compute, so that the event loop gets the GIL
+pace    delays jobs that compute, so that the event loop gets the GIL
 """
 
 from orbit_lite._actors.threads.job import Job, Lane, NotBegun, StepJobs, current_job, current_step, still_waiting

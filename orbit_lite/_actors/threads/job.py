@@ -1,4 +1,4 @@
-"""One run of a function on a thread, and the step that it belongs to."""
+"""Tracks one run of a blocking function on a thread (a *job*), and the workflow step that it belongs to."""
 
 from __future__ import annotations
 
@@ -26,21 +26,25 @@ current_step: ContextVar[StepJobs | None] = ContextVar("orbit_lite.step", defaul
 
 
 class NotBegun(Exception):
-    """A step must not begin now. That is no attempt: its execution decides again whether and where it runs."""
+    """Raised when a step that waited for a thread or worker process must no longer begin here.
+
+    That does not count as an attempt. The run's execution decides again whether and where the step runs.
+    """
 
 
 @dataclass(eq=False, slots=True)
 class StepJobs:
-    """What the threads know of one attempt at a step.
+    """One attempt at a workflow step, as the thread pool needs to know it, with the jobs that it runs on threads.
 
     Attributes:
-        limit: its time limit, which stands still while the step `is_waiting`.
-        run: the uid of its run.
-        full_name: tells the step from all others, in all runs.
-        queue: the name of the queue in whose slot it works; empty: none.
-        tickets: the ids of the slots that it works in.
+        limit: the step's time limit, which is paused while the step `is_waiting`.
+        run: the uid of the step's run.
+        full_name: identifies the step among all steps of all runs.
+        queue: the name of the queue in whose slot the step works; empty if there is none.
+        tickets: the ids of the queue slots that the step works in.
         is_last: the step has no retry left.
-        may_begin: returns whether the step is still wanted here; None once it has ended, or if it changes actors.
+        may_begin: returns whether the step should still begin on this node. It is None once the step has ended, or if
+            the step changes actors.
     """
 
     name: str
@@ -61,7 +65,7 @@ class StepJobs:
         return all(job.is_queued or job.tasks for job in self.jobs) and any(job.is_queued for job in self.jobs)
 
     def update_limit(self, now: float) -> None:
-        """Stop the time limit or let it go on, after a change of the jobs."""
+        """Pause the step's time limit while it waits for a thread, or else resume it. Call it when its jobs change."""
         end = self.limit.when()
         if end is None and self._seconds_left is None:
             return
@@ -76,7 +80,7 @@ class StepJobs:
 
 
 class Lane(enum.Enum):
-    """Whom a job is for."""
+    """The kind of work that a job does. Each lane has its own share of threads."""
 
     CALLER = enum.auto()
     BACKGROUND = enum.auto()  # a `@blocking` method for a step or a scheduled call: it keeps its actor busy
@@ -85,12 +89,20 @@ class Lane(enum.Enum):
 
 
 class Job:
-    """One run of a function, in a copy of the current context. call: the actor call that it is for.
+    """One run of a blocking function on a thread, in a copy of the current context.
 
-    done: is set when the thread has left the function, or will never enter it. tasks: what the thread waits for.
-    released: is set with `done`, or when the thread has outlived its step by the grace.
-    withdraw, update: those of its `Threads`.
-    may_begin: is asked when a thread is free for the job. If it returns False, the job is done without having begun.
+    Args:
+        withdraw: takes the job out of its pool (`Threads.withdraw`).
+        update: tells the pool that the job's state has changed (`Threads.update`).
+        call: the actor call for which the function runs.
+        function: the function to run.
+        lane: the kind of work.
+        may_begin: is asked when a thread is free. If it returns False, the job is done without having begun.
+
+    Attributes:
+        done: resolves when the thread has left the function, or will never enter it.
+        released: resolves with `done`, or earlier when the thread has outlived its step by `thread_grace`.
+        tasks: the tasks in the event loop, such as actor calls, for which the thread waits.
     """
 
     def __init__(
@@ -137,7 +149,7 @@ class Job:
 
     @property
     def is_late(self) -> bool:
-        """Whether it is a plain function that has outlived its step."""
+        """Whether the job is the plain function of a step that has ended, so that nobody waits for it."""
         return self.is_abandoned and self.lane is Lane.STEP
 
     def begin_wait(self) -> None:
@@ -175,7 +187,7 @@ class Job:
         self._cpu_at_end = time.thread_time()
 
     def cpu_time(self) -> float | None:
-        """Return the seconds of CPU that the function has used; None while it runs on a system that does not tell."""
+        """Return the seconds of CPU that the function has used, or None if it runs and the system cannot tell."""
         if self.thread is None:
             return 0.0
         if self._cpu_at_end is not None:
@@ -186,7 +198,7 @@ class Job:
         return None
 
     def fail(self, error: BaseException) -> None:
-        """Let `result` raise an error."""
+        """Store an error for `result` to raise."""
         self._work, self._error = None, error
 
     def result(self) -> Any:
@@ -216,7 +228,7 @@ class Job:
         return CommitRefused(f"{self.call} has ended, so its thread calls nobody", executed=executed, retryable=False)
 
     async def serve(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
-        """Await `begin()` in the event loop, for the thread, which waits for it."""
+        """Await `begin()` in the event loop on behalf of the job's thread, which waits for the result."""
         self.check()
         if (task := asyncio.current_task()) is None:
             raise RuntimeError("a thread's calls need a task")
@@ -235,7 +247,7 @@ class Job:
 
 @contextmanager
 def still_waiting() -> Iterator[None]:
-    """In a job's thread, let the block count as a wait for a thread."""
+    """Count the time in this block as a wait for a thread, which pauses the step's time limit. Use it in a job."""
     job = cast(Job, current_job.get())
     job.loop.call_soon_threadsafe(job.begin_wait, context=Context())
     try:

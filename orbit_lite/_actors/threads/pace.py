@@ -1,10 +1,11 @@
-"""Starts no further thread for a kind of job while its threads keep the event loop from the GIL.
+"""Keeps threads that compute from starving the event loop of the GIL, by starting no further threads of their kind.
 
 The loop gives up the GIL at each system call, and then waits for a turn of each thread that computes. A turn inside a C
 function, such as `json.loads`, cannot be cut short. More such threads finish no sooner, since they share one core.
 
-A timer looks whether the loop is late. A kind's threads at most double between two looks, or a whole burst would begin
-before the first look. A thread that has begun is left alone, and a delay is forgotten once the loop is on time.
+A timer checks whether the loop is late. The threads of one kind of job at most double between two checks, or else a
+whole burst would begin before the first check. A thread that has begun is left alone, and a delay is forgotten once the
+loop is on time.
 """
 
 from __future__ import annotations
@@ -25,20 +26,22 @@ _log = logging.getLogger("orbit_lite.actors")
 
 #: Seconds between two looks at the loop, while threads work.
 _TICK: Final = 0.02
-#: Seconds of a wait for the GIL from which the loop is late, and of CPU from which a job may be why.
+#: The loop is late if it waits so many seconds for the GIL. A job that has used as much CPU may be the cause.
 _LATE: Final = 0.01
 #: Looks without a delay after which the loop is on time. A single look may fall between two calls of C.
 _CALM_LOOKS: Final = 5
-#: Seconds of a delay from which the log names the job, and between two such lines for one kind.
+#: The log names the job after a delay of `_NOTABLE` seconds, but each kind only once in `_LOG_INTERVAL` seconds.
 _NOTABLE: Final = 0.1
 _LOG_INTERVAL: Final = 60.0
 
 
 class Pace:
-    """Paces the starts of one pool. It allows everything until `is_on` is set, which needs a loop in real time.
+    """Limits how fast a pool starts threads, while its threads delay the event loop.
+
+    It allows every start until `is_on` is set, which needs a loop in real time.
 
     Args:
-        on_look: is called when a refused job may be allowed.
+        on_look: is called when a job that was refused may now be allowed.
     """
 
     def __init__(self, on_look: Callable[[], None]) -> None:
@@ -58,7 +61,7 @@ class Pace:
         self._logged: dict[str, float] = {}
 
     def allows(self, job: Job) -> bool:
-        """Return whether a job's kind may have one more thread."""
+        """Return whether a job may start now, given how many jobs of its kind run and whether they delay the loop."""
         if self._timer is None or job.lane is Lane.WORKER or len(self._working[job.kind]) < self._limit_for(job):
             return True
         self._has_refused = True
@@ -85,7 +88,7 @@ class Pace:
             self._look_later(job.loop)
 
     def close(self) -> None:
-        """Allow everything again."""
+        """Stop measuring, and allow every start from now on."""
         self.is_on = False
         if self._timer is not None:
             self._timer.cancel()
@@ -114,7 +117,7 @@ class Pace:
             self._on_look()
 
     def _blame(self, delay: float) -> None:
-        """Hold back the kinds whose jobs have computed, and name the busiest job after a long delay."""
+        """Throttle the kinds of jobs that used CPU while the loop was late. After a long delay, log the busiest job."""
         computed: dict[Job, float] = {}
         for job, before in self._recent.items():
             total = job.cpu_time()

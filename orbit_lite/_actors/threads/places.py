@@ -1,7 +1,7 @@
-"""Which job of a lane gets the next thread.
+"""Decides which waiting job gets the next thread, so that workflow queues share the threads fairly.
 
 The queue with the fewest threads goes first, and within a queue the oldest job. Work outside of any queue counts as one
-more queue. Nested jobs go before all these, and the pool always grows for them: a thread waits for each.
+more queue. Nested jobs go before all these, and the pool always grows for them, because a thread waits for each.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ _GROWTH: Final = 8
 
 
 class Places:
-    """The jobs of one lane.
+    """The waiting and running jobs of one `Lane` of the thread pool. It chooses the next job to start.
 
     Args:
         size: how many jobs work at a time.
-        is_strict: that holds even if a queue then has no thread at all.
+        is_strict: never exceed `size`, even if a queue then has no thread at all.
     """
 
     def __init__(self, size: int, *, is_strict: bool = False) -> None:
@@ -34,7 +34,7 @@ class Places:
         self._lines: dict[str, OrderedDict[Job, int]] = {}
         #: By queue, a serial number for when it has last got a thread.
         self._served: dict[str, int] = {}
-        #: The jobs that have a thread, and those of them that take a place.
+        #: The jobs that have a thread, and those of them that count against the lane's size.
         self.started: dict[Job, None] = {}
         self.holders: set[Job] = set()
         self.is_paused = False
@@ -45,14 +45,14 @@ class Places:
         return [*self._nested, *(job for line in self._lines.values() for job in line)]
 
     def add(self, job: Job, *, is_nested: bool) -> None:
-        """Let a job wait."""
+        """Put a job in line for a thread. A nested job, for which another job's thread waits, goes first."""
         if is_nested:
             self._nested[job] = None
         else:
             self._lines.setdefault(job.kind, OrderedDict())[job] = next(self._serials)
 
     def remove(self, job: Job) -> None:
-        """End the wait of a job, if it waits."""
+        """Take a job out of the line, if it waits there."""
         self._nested.pop(job, None)
         line = self._lines.get(job.kind)
         if line is not None:
@@ -61,7 +61,12 @@ class Places:
                 del self._lines[job.kind]
 
     def take_next(self, is_in_pace: Callable[[Job], bool], new: Job | None) -> Job | None:
-        """Remove and return a job that may have a thread now. new: the job that has just come, if any."""
+        """Remove and return a waiting job that may have a thread now, or return None.
+
+        Args:
+            is_in_pace: returns whether a job may start without delaying the event loop.
+            new: the job that has just been submitted, if any.
+        """
         if self.is_paused:
             return None
         if self._nested and len(self.holders) < self._size:

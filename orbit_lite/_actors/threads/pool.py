@@ -1,11 +1,12 @@
-"""Gives jobs their threads.
+"""The thread pool for blocking methods and steps.
 
 Only the event loop changes the pool. A thread that waits for an actor lends its place to the next job, because that
-actor may need a thread itself. The threads are daemons: nothing can cancel one, and it must not keep its process alive.
-Each `Lane` has its own places, so that no backlog keeps a caller waiting.
+actor may need a thread itself. The threads are daemons: nothing can cancel a thread, and it must not keep its process
+alive. Each `Lane` has its own places, so that no backlog keeps a caller waiting.
 
-A thread that outlives its step has a grace, and is then given up. After a cancellation it keeps its place meanwhile,
-because the same cancellation may be on its way to the runs in line. After a timeout it probably hangs, and makes room.
+A thread that outlives its step gets a grace period, and is then given up. After a cancellation it keeps its place
+during that period, because the same cancellation may be on its way to the runs in line. After a timeout it probably
+hangs, so it makes room at once.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ def has_working_threads(loop: asyncio.AbstractEventLoop) -> bool:
 
 
 class Threads:
-    """A pool for one event loop."""
+    """The thread pool in which the blocking functions of one event loop run."""
 
     def __init__(self, config: ActorConfig) -> None:
         self._size = config.blocking_threads
@@ -67,7 +68,7 @@ class Threads:
 
     @property
     def calls(self) -> list[Any]:
-        """The calls whose jobs have a thread. Any thread may ask."""
+        """The actor calls that have a job on a thread now. Any thread may read this."""
         return [job.call for job in tuple(self._started)]
 
     def submit(
@@ -84,7 +85,7 @@ class Threads:
         return job
 
     def withdraw(self, job: Job) -> bool:
-        """Take an abandoned job back. Return False if it has started."""
+        """Remove an abandoned job from the line. Return False if it has already started, and so runs on."""
         self._lanes[job.lane].remove(job)
         if job not in self._started:
             return True
@@ -112,7 +113,7 @@ class Threads:
         self.update(job)
 
     def of_steps(self, is_wanted: Callable[[StepJobs], bool]) -> list[Job]:
-        """Return the plain functions of some steps that still run, in threads or workers, and are not given up."""
+        """Return the running jobs of the steps that `is_wanted` selects, in threads or workers, unless given up."""
         jobs = (*self._lanes[Lane.STEP].started, *self._lanes[Lane.WORKER].started)
         return [job for job in jobs if job.step is not None and is_wanted(job.step) and not job.released.done()]
 
@@ -122,7 +123,7 @@ class Threads:
         self._lanes[Lane.WORKER].is_paused = True
 
     def dismiss_steps(self) -> None:
-        """End the wait of all steps without running them. For later ones, `may_begin` decides again."""
+        """Abandon the steps that wait for a thread, and end `pause_steps`. Later steps begin if `may_begin` allows."""
         for places in self._lanes.values():
             places.is_paused = False
             for job in places.waiting:
@@ -187,7 +188,7 @@ class Threads:
         self._inbox.put(job)
 
     def _add_thread(self) -> None:
-        """Start a thread and wait until it runs, which takes the event loop too long if others compute."""
+        """Start a pool thread. This runs in a helper thread, because the wait for the start could stall the loop."""
         try:
             start_thread(self._serve, "blocking method", _stop=lambda: self._inbox.put(None))
         except RuntimeError:
@@ -235,7 +236,7 @@ class Threads:
             _log.error("the thread of %s does not end", job.call)
 
     def samples(self) -> Iterator[Sample]:
-        """Yield how many jobs have a thread, and how many wait for one."""
+        """Yield the metrics of how many jobs have a thread, and how many wait for a thread."""
         yield Sample("orbit_actor_threads", len(self._started))
         waiting = sum(len(places.waiting) for places in self._lanes.values())
         yield Sample("orbit_actor_threads_awaited", waiting)

@@ -28,10 +28,10 @@ has_accepted_work = threading.Event()
 
 
 class NodeAddress(NamedTuple):
-    """How a worker reaches its node, to launch jobs.
+    """The information with which a worker process reaches its node, to launch jobs.
 
     Attributes:
-        url: empty for a node in memory.
+        url: the node's address; empty for a node in memory.
         files: the node's `CredentialFiles`, if it has a certificate.
     """
 
@@ -40,15 +40,18 @@ class NodeAddress(NamedTuple):
     files: Any = None
 
 
-#: In the worker of a node, it has one item.
+#: In a node's worker process, the only item is that node's address. Elsewhere the list is empty.
 own_node: list[NodeAddress] = []
 
 
 class NoProcesses(ConfigurationError):
-    """This host starts no processes. Another attempt would not help."""
+    """Raised if this host cannot start worker processes at all, so that a retry would not help."""
 
 
 def refuse_while_importing(what: str) -> None:
-    """Raise ConfigurationError if a worker has run into the main part of a script, which would never end."""
+    """Raise ConfigurationError if a worker process runs a script's main code while importing it.
+
+    Such code would never end. `what` says what the code does, as in "starts a node".
+    """
     if is_importing.is_set():
         raise ConfigurationError(f'importing it {what}: move that code below `if __name__ == "__main__":`')

@@ -1,7 +1,7 @@
-"""Takes an exception to another process, with its class, text, attributes, causes and traceback.
+"""Carries an exception to another process, with its class, text, attributes, causes and traceback.
 
-Pickle alone loses the last two, calls `__init__` with the wrong arguments, and fails over one attribute such as a
-socket. So each part travels by itself, and a part that cannot travel leaves a stand-in.
+Pickle alone loses causes and traceback, calls `__init__` with the wrong arguments, and fails if one attribute, such as
+a socket, cannot be pickled. So each part is pickled separately, and a placeholder replaces a part that cannot be.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _LINKS: Final = ("__cause__", "__context__", "__suppress_context__")
 
 @dataclass(slots=True)
 class PackedError:
-    """The parts of an exception.
+    """An exception, split into parts that can be sent to another process.
 
     Attributes:
-        classes: its class and the bases, as far as they can travel.
-        whole: what pickle makes of it, if that keeps its text. Some classes of C extensions allow no other way.
-        members: those of a group.
+        classes: its class and that class's bases, each pickled, as far as that is possible.
+        whole: the whole exception pickled, if that keeps its text. Some classes of C extensions allow no other way.
+        members: the exceptions in it, if it is an exception group.
         frames: the file, line and function of each frame, the outermost first.
     """
 
@@ -43,7 +43,12 @@ class PackedError:
 
 
 def pack_error(error: BaseException, outer: tuple[int, ...] = ()) -> PackedError:
-    """Return the parts of any exception. outer: the ids of the exceptions that contain it."""
+    """Split any exception into parts that can be sent to another process.
+
+    Args:
+        error: the exception.
+        outer: the ids of the exceptions that contain it, to stop at cycles.
+    """
     path = (*outer, id(error))
 
     def pack_part(value: object) -> PackedError | bytes:
@@ -93,7 +98,7 @@ def _pack_if_possible(value: object) -> bytes | None:
 
 
 def _stand_in(value: object) -> SimpleNamespace:
-    """Return what a workflow would get of an object: its numbers, such as the status of a response."""
+    """Return a placeholder for an object that cannot be pickled. It keeps the numbers, such as an HTTP status."""
     attributes = getattr(value, "__dict__", {}).items()
     return SimpleNamespace(**{name: item for name, item in attributes if type(item) in (int, float, bool, type(None))})
 
@@ -105,7 +110,7 @@ def _text_of(error: BaseException) -> str:
 
 
 def unpack_error(packed: PackedError) -> BaseException:
-    """Undo `pack_error`. A class that this process lacks gives way to its nearest base, under the same name."""
+    """Rebuild an exception from `pack_error`. A class that is missing here is imitated by a subclass of its base."""
     args = tuple(map(_unpack_part, packed.args))
     if packed.members:
         args = (*args, [unpack_error(member) for member in packed.members])
@@ -129,7 +134,7 @@ def _unpack_part(part: PackedError | bytes) -> object:
 
 
 def _candidates(packed: PackedError, args: tuple[object, ...]) -> Iterator[BaseException]:
-    """Yield new exceptions, from the most faithful to the least."""
+    """Yield possible reconstructions of a packed exception, from the most faithful to the least."""
     if packed.whole is not None:
         with suppress(Exception):
             yield unpack(packed.whole)
@@ -143,7 +148,10 @@ def _candidates(packed: PackedError, args: tuple[object, ...]) -> Iterator[BaseE
 
 
 def _traceback_of(frames: list[tuple[str, int, str]]) -> TracebackType | None:
-    """Return a real traceback, so that each log handler and error tracker shows it. Its frames never run."""
+    """Build a real traceback from (file, line, function) entries, so that log handlers and error trackers show it.
+
+    Its frames never run.
+    """
 
     def blank() -> Iterator[None]:
         yield

@@ -1,7 +1,7 @@
-"""Takes the messages of a worker's forked children, such as those of a process pool, to the node.
+"""Carries the messages of a worker's forked children, such as those of a process pool, to the node.
 
 A child must not hold the worker's own pipe, or the node would miss the worker's crash. So all children share a second
-pipe, and a thread of the worker passes on what they write. A message travels in pieces that the system never mixes.
+pipe, and a thread of the worker forwards what they write. A message is sent in pieces that the system never mixes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,11 @@ _PIECE_BYTES: Final = 480
 
 
 class ForkRelay:
-    """Lives as long as its worker. tell: sends a message to the node."""
+    """Forwards the messages of a worker's forked children to the node, for as long as the worker runs.
+
+    Args:
+        tell: sends a message to the node.
+    """
 
     def __init__(self, tell: Callable[[Kind, bytes], None]) -> None:
         self._tell = tell

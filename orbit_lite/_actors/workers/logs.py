@@ -23,12 +23,12 @@ def _loggers() -> Iterator[logging.Logger]:
 
 
 def levels() -> dict[str, int]:
-    """Return the levels of the loggers that have their own."""
+    """Return the level of each logger that has a level set, by name."""
     return {logger.name: logger.level for logger in _loggers() if logger.level}
 
 
 def handle_line(data: bytes) -> None:
-    """Log a line of a worker."""
+    """Unpack a log record from a worker process, and pass it to the node's logger of the same name."""
     fields, objects, packed_error = unpack(data)
     for name, packed in objects.items():
         with suppress(Exception):  # its text stays
@@ -46,7 +46,7 @@ def handle_line(data: bytes) -> None:
 
 
 def set_levels(wanted: dict[str, int]) -> None:
-    """Take over what `levels` has returned."""
+    """Set the worker's log levels to the node's, as `levels` has returned them there."""
     for logger in _loggers():
         if logger.level:
             logger.setLevel(logging.NOTSET)
@@ -55,14 +55,17 @@ def set_levels(wanted: dict[str, int]) -> None:
 
 
 class Forwarder(logging.Handler):
-    """Sends each line to `handle_line`."""
+    """The log handler of a worker process, which sends each record to the node's `handle_line`."""
 
     def __init__(self, send: Callable[[bytes], None]) -> None:
         super().__init__()
         self._send = send
 
     def take_over(self) -> None:
-        """Replace what imports have configured. The node has imported the same, and would write each line again."""
+        """Make this the worker's only log handler, and remove the filters that imported modules have set up.
+
+        The node has imported the same modules, so each line would otherwise be written twice.
+        """
         for logger in _loggers():
             logger.handlers.clear()
             logger.filters.clear()
@@ -71,7 +74,7 @@ class Forwarder(logging.Handler):
         logging.root.addHandler(self)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """See `logging.Handler`."""
+        """Send a log record to the node."""
         try:
             self._send(_pack_line(record))
         except Exception:  # noqa: BLE001  # logging never raises

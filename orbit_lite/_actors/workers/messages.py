@@ -1,4 +1,4 @@
-"""What a node and a worker say to each other. A message is its kind, its length, and a packed value.
+"""The messages on the pipes between a node and a worker process. Each is its kind, its length, and a pickled value.
 
 The node sends one request at a time. The worker answers with any number of LOG, and then with one outcome.
 """
@@ -13,7 +13,7 @@ _HEAD: Final = struct.Struct("!BQ")
 
 
 class Kind(enum.IntEnum):
-    """The kinds of messages, each with its value."""
+    """The kinds of messages between a node and a worker process. The comments say which value each carries."""
 
     # Requests.
     LOAD = enum.auto()  # `sys.path`, `sys.argv`, Django's settings or None, and the modules to import
@@ -30,7 +30,7 @@ class Kind(enum.IntEnum):
     RETURNED = enum.auto()  # the result
     WRITTEN = enum.auto()  # the result as a step saves it
     RAISED = enum.auto()  # the function's exception
-    REFUSED = enum.auto()  # what has not arrived or cannot travel, and the exception that says why
+    REFUSED = enum.auto()  # a text that says what could not be imported or pickled, and the exception
 
 
 def send(pipe: BinaryIO, kind: Kind, value: bytes) -> None:
@@ -41,7 +41,7 @@ def send(pipe: BinaryIO, kind: Kind, value: bytes) -> None:
 
 
 def receive(pipe: BinaryIO) -> tuple[int, bytes]:
-    """Wait for a message from a buffered pipe. Raises EOFError, OSError."""
+    """Read one message from a buffered pipe, and return its kind and its bytes. Raises EOFError or OSError."""
     kind, size = _HEAD.unpack(_read(pipe, _HEAD.size))
     return kind, _read(pipe, size)
 

@@ -1,4 +1,7 @@
-"""Values as bytes, between a node and its own workers. Nothing from the network or the disk ever comes here."""
+"""Pickles the values and functions that pass between a node and its own worker processes.
+
+That is safe, because nothing from the network or the disk is ever unpickled here.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ Modules = dict[str, tuple[str, str]]
 
 
 class _CallPickler(pickle.Pickler):
-    """Notes the modules that the worker must import, and finds a function whose name a decorator has taken."""
+    """A pickler that records the modules which the worker must import, and can pickle decorated functions."""
 
     def __init__(self, file: io.BytesIO) -> None:
         super().__init__(file, pickle.HIGHEST_PROTOCOL)
@@ -49,7 +52,7 @@ class _CallPickler(pickle.Pickler):
 
 
 def _path_to(value: Any, module: ModuleType | None) -> list[str] | None:
-    """Return the attributes that lead from a module to its function or class."""
+    """Return the attribute names that lead from a module to a function or class, through decorators, or None."""
     path: list[str] = value.__qualname__.split(".")
     found: object = module
     for name in path:
@@ -76,7 +79,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def local_name(module: str) -> str:
-    """Return the name that a module of the other process has in this process."""
+    """Translate a module name from the other process into this process's. Only the main script's name differs."""
     if module not in _SCRIPT_NAMES:
         return module
     return next(name for name in _SCRIPT_NAMES if name in sys.modules)
@@ -96,7 +99,7 @@ def pack(value: object) -> bytes:
 
 
 def unpack(data: bytes) -> Any:
-    """Undo `pack` or `pack_call`. May raise any Exception."""
+    """Unpickle the bytes of `pack` or `pack_call`. May raise any Exception."""
     return _Unpickler(io.BytesIO(data)).load()
 
 

@@ -1,6 +1,6 @@
-"""The node's side of its workers.
+"""Starts the node's worker processes, and runs calls in them.
 
-A call has a thread of the node, which only waits for the worker's pipe. So `Threads` decides how many calls run and
+Each call has a thread of the node, which only waits for the worker's pipe. So `Threads` decides how many calls run and
 which is next, and the same code serves each kind of event loop, virtual time included.
 """
 
@@ -43,15 +43,16 @@ _MAX_WORK: Final = 600.0
 
 
 class CannotTravel(Exception):
-    """A function, an argument or a result cannot get to the other process. Another attempt would not help."""
+    """Raised if a function, argument or result cannot be sent to the other process. A retry would not help."""
 
 
 class Call(NamedTuple):
-    """What a worker runs.
+    """A function with its arguments, for a worker process to run.
 
     Attributes:
-        annotated: if the result is that of a step, the function whose annotation says how it is saved. It then travels
-            in that way, because pickle fails on values that a step can save, such as a `defaultdict` with a lambda.
+        annotated: if the result is a step's result, the function whose return annotation says how it is saved. The
+            result is then sent in its saved form, because pickle fails on some values that a step can save, such as a
+            `defaultdict` with a lambda.
     """
 
     function: object
@@ -61,7 +62,10 @@ class Call(NamedTuple):
 
 
 class _Worker:
-    """One process, and what it has been told. Raises ConfigurationError if none can start."""
+    """One worker process, and the modules and log levels that it has been sent.
+
+    The constructor starts the process, or raises ConfigurationError.
+    """
 
     def __init__(self) -> None:
         refusal = "`in_subprocess` needs a worker process"
@@ -92,7 +96,11 @@ class _Worker:
 
 
 class Workers:
-    """The idle workers of one actor system. Any thread may use this. node: None if no node has the workers."""
+    """The pool of idle worker processes of one actor system. Any thread may use it.
+
+    Args:
+        node: how the workers reach their node; None if they belong to no node.
+    """
 
     def __init__(self, node: NodeAddress | None) -> None:
         self.node = node
@@ -112,7 +120,7 @@ class Workers:
         return None
 
     def give_back(self, worker: _Worker) -> None:
-        """Keep a worker for the next call, unless it has done its share, or it or the pool has ended."""
+        """Return a worker to the pool. End it instead if it is due for replacement, has died, or the pool is closed."""
         is_worn = worker.calls >= _MAX_CALLS or worker.seconds_worked >= _MAX_WORK
         with self._lock:
             if not self._is_closed and not is_worn and not worker.child.has_ended:
@@ -131,10 +139,12 @@ class Workers:
 
 
 class WorkerCall:
-    """One call of a function in a worker. Raises CannotTravel.
+    """One call of a function in a worker process. The constructor raises CannotTravel if it cannot be pickled.
 
     Args:
-        name: that of the function, for messages.
+        name: the function's name, for messages.
+        call: the function and its arguments.
+        step_key: what `step_key()` returns in the worker.
         on_key_read: is called as soon as the function has read the step's key.
         is_accepted: the function belongs to a step or a scheduled call.
     """
@@ -156,13 +166,16 @@ class WorkerCall:
         self._is_killed = False
 
     def run(self, workers: Workers, starting: Callable[[], AbstractContextManager[object]]) -> Any:
-        """Block until the function has ended, and return its result.
+        """Run the function in a worker process, block until it has ended, and return its result or raise its error.
 
         Args:
-            starting: returns the context in which a worker starts, or imports modules.
+            workers: the pool from which to take an idle worker.
+            starting: returns a context manager that is entered while a worker starts or imports modules.
 
         Raises:
-            What the function raises; InvocationFailed if its process ends; CannotTravel; ConfigurationError.
+            InvocationFailed: the worker process has ended.
+            CannotTravel: the function, an argument or the result cannot be sent.
+            ConfigurationError: no process can be started.
         """
         worker = workers.take()
         if worker is None:

@@ -32,7 +32,11 @@ _Outcome = tuple[Kind, bytes]
 
 
 def main(pipes: list[str]) -> None:
-    """Serve the node. pipes: the arguments for `attach`."""
+    """Run a worker process: answer the node's requests until the pipe closes.
+
+    Args:
+        pipes: the command-line arguments by which `attach` finds the pipes to the node.
+    """
     reader, writer = attach(pipes)
     if sys.implementation.name == "cpython":
         limit_pauses()  # as under `serve`, or a parser would be slower here than on a thread
