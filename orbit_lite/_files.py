@@ -30,7 +30,11 @@ from orbit_lite.errors import IoError, OrbitError
 
 
 def make_directory(path: Path, *, mode: int = 0o777) -> None:
-    """Create the directory and its missing parents, durably. mode: not applied to the parents. Raises OSError."""
+    """Create the directory and its missing parents, durably. Raises OSError.
+
+    Args:
+        mode: the directory's permissions. They are not applied to the parents.
+    """
     if not path.is_dir():
         if path.is_symlink() and not path.exists():  # its disk may not be mounted
             raise FileNotFoundError(errno.ENOENT, f"the link {path} leads to {path.readlink()}, which does not exist")
@@ -42,12 +46,14 @@ def make_directory(path: Path, *, mode: int = 0o777) -> None:
 
 @contextmanager
 def replacing(path: Path, *, follows: bool = True) -> Iterator[IO[bytes]]:
-    """Open a new file that gets the name `path` once it is durable, unless this raises. Raises OSError.
+    """Open a temporary file that durably replaces `path` when the block ends without an error. Raises OSError.
 
-    Only its owner may read it, because it holds the content of a store, or a key. Its temporary name is unique, so
-    nobody can pre-create it, and several processes can replace the same file. The file keeps its owner.
+    Only the file's owner may read it, because it holds the content of a store, or a key. Its temporary name is unique,
+    so nobody can pre-create it, and several processes can replace the same file. The file keeps its owner.
 
-    follows: a link leads to the file that is replaced, and a pipe or a device is written to. Else they are replaced.
+    Args:
+        follows: if true, replace the target of a link, and write to a pipe or a device. If false, replace the link,
+            pipe or device itself.
     """
     old = None
     if str(path).lower() != os.devnull:
@@ -84,15 +90,19 @@ def _is_planted(path: Path) -> bool:
 
 
 def _may_give_away(folder: Path) -> bool:
-    """Return whether this is root, and owners in the folder mean something: in /tmp, anyone can plant a file."""
+    """Return whether this process runs as root, and may trust the owners of the files in the folder.
+
+    In a folder that all may write to, such as /tmp, anyone can plant a file.
+    """
     return user_id() == 0 and not folder.stat().st_mode & stat.S_IWOTH
 
 
 @contextmanager
 def keeping_owner(folder: Path) -> Iterator[None]:
-    """Give what root creates in a folder meanwhile to its owner, or to the owner of the folder that it is created in.
+    """When running as root, give the files that the block creates in a folder to that folder's owner.
 
-    Else a service could not open its data after `sudo orbit-lite restore`. Raises IoError.
+    If the folder does not exist yet, the owner of its nearest existing parent counts. Without this, a service could not
+    open its data after `sudo orbit-lite restore`. Raises IoError.
     """
     with as_io_error(folder):
         nested = [folder := Path(os.path.realpath(folder)), *folder.parents]
@@ -118,14 +128,14 @@ def put_in_place(draft: Path, path: Path) -> None:
 
 
 def free_bytes(folder: Path) -> int:
-    """Return the room on a folder's disk; any amount if its file system does not tell. Raises OSError."""
+    """Return the free bytes on a folder's disk, or `sys.maxsize` if its file system does not tell. Raises OSError."""
     usage = shutil.disk_usage(folder)
     return usage.free if usage.total else sys.maxsize
 
 
 @contextmanager
 def as_io_error(subject: object, advice: str = "") -> Iterator[None]:
-    """Raise an error of the system as an IoError that names its subject, such as a file."""
+    """Convert an OSError in the block to an IoError that names its subject, such as a file, and adds the advice."""
     try:
         yield
     except OrbitError:

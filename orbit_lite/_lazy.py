@@ -10,14 +10,15 @@ from orbit_lite._compat.relocated import old_places, places_of
 
 
 def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
-    """Give a module its lazy names, and add them to its `__all__`. Call it at the module's end.
+    """Let a module export names that it imports only on first use, and add them to its `__all__`.
 
-    The module also gets its names of earlier releases. A package imports a submodule that is used as its
-    attribute, even one that has moved.
+    Call this at the module's end. The module also gets its names of earlier releases. A package imports a submodule
+    that is used as its attribute, even one that has moved.
 
     Args:
         path: the module's `__name__`.
-        homes: see `places_of`. Type checkers need the same imports under `if TYPE_CHECKING:`.
+        homes: for each module to import from, the names that it has, separated by spaces. Type checkers need the same
+            imports under `if TYPE_CHECKING:`.
     """
     namespace = vars(sys.modules[path])
     places = places_of(homes or {}) | old_places(path)

@@ -20,12 +20,16 @@ class Drained(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Part:
-    """One part of a node. A step that is None does nothing.
+    """One component of a node, with the functions that start and stop it. A function that is None is skipped.
 
-    name: in logs and reports. services: the part's gRPC services. start: raises OrbitError if the node cannot run.
-    drain: takes no new work and finishes running work within the given seconds. share: the largest share of the
-    remaining time that `drain` gets. close: stops everything at once, even if the part has never started. samples: the
-    part's metrics.
+    Attributes:
+        name: the part's name in logs and reports.
+        services: the part's gRPC services.
+        start: starts the part. It raises OrbitError if the node cannot run.
+        drain: stops accepting work, and finishes the running work within the seconds that it is called with.
+        share: the largest share of the remaining time that `drain` gets.
+        close: stops everything at once, even if the part has never started.
+        samples: returns the part's metrics.
     """
 
     name: str = field(kw_only=False)

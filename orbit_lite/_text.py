@@ -11,7 +11,7 @@ from functools import lru_cache
 from itertools import chain
 from pathlib import Path
 
-#: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its marks begins alike.
+#: PowerShell's `>` and Excel's "Unicode text" write UTF-16. UTF-32 comes first, since one of its BOMs begins alike.
 _BOMS = {
     "UTF-32": (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE),
     "UTF-16": (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE),
@@ -34,7 +34,10 @@ def _encoding(start: bytes) -> str | None:
 
 
 def as_utf8(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """Yield a file that is too large for `decode` in UTF-8, unchecked if it has no wide mark. Raises as that does."""
+    """Convert a file to UTF-8 piece by piece, for files that are too large for `decode`.
+
+    Without the byte order mark of UTF-16 or UTF-32, the pieces pass unchecked. Raises ValueError, as `decode` does.
+    """
     first = next(pieces, b"")
     if (wide := _encoding(first)) is None:
         yield from chain([first], pieces)
@@ -48,8 +51,13 @@ def as_utf8(pieces: Iterator[bytes]) -> Iterator[bytes]:
 def decode(data: bytes, errors: str = "strict") -> str:
     """Return the text of a file, with LF at the end of its lines and without byte order marks.
 
-    The encoding is UTF-8 unless a mark names another. errors: for UTF-8, as in `bytes.decode`. Raises ValueError, whose
-    message can follow the file's name and quotes nothing of it.
+    The encoding is UTF-8 unless a byte order mark names another.
+
+    Args:
+        errors: how to treat invalid UTF-8, as in `bytes.decode`.
+
+    Raises:
+        ValueError: the encoding is wrong. The message can follow the file's name, and quotes none of its content.
     """
     wide = _encoding(data)
     try:
@@ -58,7 +66,7 @@ def decode(data: bytes, errors: str = "strict") -> str:
         line = data.count(b"\n", 0, error.start) + 1
         raise ValueError(f"is not {wide or 'UTF-8'} in line {line}: save it as UTF-8") from None
     text = text.replace("\r\n", "\n").replace("\r", "\n")
-    return text.removeprefix("\ufeff").replace("\n\ufeff", "\n")  # `cat` leaves the marks of further files
+    return text.removeprefix("\ufeff").replace("\n\ufeff", "\n")  # `cat` leaves the BOMs of further files
 
 
 def trim(text: str) -> str:
@@ -68,7 +76,10 @@ def trim(text: str) -> str:
 
 
 def meant_by(word: str, known: Iterable[str]) -> str:
-    """Return the known name that a word is a slip of: in its case, its `_` or `-`, or one letter. Empty: none."""
+    """Return the known name of which `word` is a typo, or "" if there is none.
+
+    A typo differs in case, in `_` or `-`, or in one letter.
+    """
 
     def forms(name: str) -> set[str]:
         plain = re.sub(r"[\s_-]", "", name[:100].casefold())
@@ -81,7 +92,7 @@ def meant_by(word: str, known: Iterable[str]) -> str:
 
 
 def endpoints_in(text: str) -> list[str]:
-    """Return the endpoints of a list with commas. A comma in the path of a Unix socket belongs to that path."""
+    """Split a comma-separated list of endpoints. A text that begins with `unix:` is one endpoint, even with commas."""
     parts = [text] if trim(text).startswith("unix:") else text.split(",")
     return list(filter(None, map(trim, parts)))
 
@@ -136,15 +147,15 @@ def duration(seconds: float) -> str:
 
 
 def moment(unix_ms: int) -> str:
-    """Return a time as text."""
+    """Format a Unix time in milliseconds as a date and time in UTC."""
     return datetime.fromtimestamp(unix_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def megabytes(size: float) -> str:
-    """Return a number of bytes for people."""
+    """Format a number of bytes as megabytes, such as `1,234.5 MB`."""
     return f"{size / 1e6:,.1f} MB"
 
 
 def share_of(done: float, total: float) -> str:
-    """Return how far a transfer is, from its bytes. total: 0 if it is unknown."""
+    """Format the progress of a transfer, such as `1.0 MB of 4.0 MB, 25 %`. Pass 0 for an unknown `total`."""
     return f"{megabytes(done)} of {megabytes(total)}, {100 * done // total:.0f} %" if total else megabytes(done)

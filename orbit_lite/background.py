@@ -82,7 +82,7 @@ def spawn(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
 
 
 class _NoThread(ConfigurationError, RuntimeError):
-    """The system refuses a thread."""
+    """Raised when the system refuses to start a thread."""
 
 
 def _is_subinterpreter() -> bool:
@@ -102,7 +102,11 @@ _JOIN_LIMIT = None if _IS_SUBINTERPRETER else 2.0
 
 
 class _HostedThread(threading.Thread):
-    """A thread that `_end_threads` joins. stop: see `start_thread`."""
+    """A background thread in an embedded interpreter, which `_end_threads` stops and joins at the exit.
+
+    Args:
+        stop: asks the work to return; None if it returns by itself.
+    """
 
     # Python would join any other thread before the `atexit` handlers. Its constructor refuses this in a subinterpreter.
     daemon = True
@@ -151,7 +155,7 @@ def start_thread(
     """Start a background thread that does not keep the process alive. Raises ConfigurationError if none can start.
 
     Args:
-        _stop: asks the work to return, when a hosted interpreter ends. None: the work returns by itself.
+        _stop: asks the work to return when an embedded interpreter ends. None if the work returns by itself.
     """
     thread: threading.Thread
     if _IS_HOSTED:
@@ -166,9 +170,10 @@ def start_thread(
 
 
 def share_gil(owner: object, *, is_needed: bool) -> None:
-    """Let threads switch often while any owner needs it.
+    """Shorten Python's thread switch interval while any owner needs that, and restore it afterwards.
 
-    An event loop gives up the GIL at each system call, and then waits for a whole turn of each thread that computes.
+    An event loop gives up the GIL at each system call, and then waits for a whole interval of each thread that
+    computes.
     """
     with _sharing_lock:
         if is_needed:
@@ -179,12 +184,15 @@ def share_gil(owner: object, *, is_needed: bool) -> None:
 
 
 def note_gil_holder(name: str) -> None:
-    """Note that the thread of some work has just kept an event loop waiting for long."""
+    """Record that a thread running the named work has just kept the GIL from an event loop for a long time."""
     _gil_holder[:] = [(name, time.monotonic())]
 
 
 def gil_problem() -> str:
-    """Return why this process answers late, if a thread is known to be why. Its peers are then not to blame."""
+    """Return a message if a thread has recently kept the GIL and made this process answer late; otherwise "".
+
+    Callers use it so that they do not blame other nodes for the delay.
+    """
     for name, when in _gil_holder:
         if time.monotonic() - when < _BLAME:
             return f"{name} computes on a thread, and keeps this node from answering: use `in_subprocess`"

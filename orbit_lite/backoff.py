@@ -11,8 +11,14 @@ __all__ = ["FAILOVER", "Backoff", "Redial"]
 class Backoff:
     """Exponential backoff with jitter, so that callers that failed together do not retry together.
 
-    first, longest: seconds, before jitter. growth: factor from one delay to the next. low, high: jitter multiplies
-    a delay by a factor in this range. The defaults are gRPC's (grpc/doc/connection-backoff.md).
+    The defaults are gRPC's (grpc/doc/connection-backoff.md).
+
+    Attributes:
+        first: the first delay in seconds, before jitter.
+        longest: the longest delay in seconds, before jitter.
+        growth: the factor from one delay to the next.
+        low: the smallest factor by which jitter multiplies a delay.
+        high: the largest such factor.
     """
 
     first: float = 1.0
@@ -22,7 +28,12 @@ class Backoff:
     high: float = 1.2
 
     def after(self, failures: int, draw: float) -> float:
-        """Return the seconds to wait after this many consecutive failures, from 1. draw: a random number in 0..1."""
+        """Return the seconds to wait before the next attempt.
+
+        Args:
+            failures: the number of consecutive failures, at least 1.
+            draw: a random number from 0 to 1, for jitter.
+        """
         # Cap the exponent, so that the float cannot overflow.
         wait = min(self.longest, self.first * self.growth ** min(failures - 1, 100))
         return wait * (self.low + (self.high - self.low) * draw)
@@ -33,10 +44,12 @@ FAILOVER = Backoff(0.1, 2.0, growth=2.0, low=0.5, high=1.0)
 
 
 class Redial:
-    """Decides when to redial an address. Times are monotonic seconds, draws random numbers in 0..1.
+    """Decides when to connect to an address again after a failure.
 
     The delay between dials grows with each consecutive failure. A connection that ends within this delay counts as a
     failure, too. Otherwise clients would flood a server that accepts connections and closes them at once.
+
+    Times are monotonic seconds. Each argument `draw` is a random number from 0 to 1, for jitter.
     """
 
     __slots__ = ("_backoff", "failures", "next_dial")
@@ -62,9 +75,12 @@ class Redial:
         self.failures = 0
 
     def ended(self, now: float, until: float, *, well: bool) -> None:
-        """Record that a connection takes no more calls. until: the result of `opened`.
+        """Record that a connection takes no more calls.
 
-        well: the peer served calls on it and reported no error. That is a success, however short the connection was.
+        Args:
+            until: the time that `opened` returned for this connection.
+            well: whether the peer served calls on it and reported no error. That is a success, however short the
+                connection was.
         """
         if well or now >= until:
             self.lasted()

@@ -49,9 +49,12 @@ YEAR = 366 * 86_400.0
 class Kind:
     """The syntax and the valid values of a setting.
 
-    name: for documentation. read: returns the value; raises ValueError with what it expects. show: formats a value for
-    a file, as `read` accepts it. none: the word for None, where None can be written. is_secret: a value may contain a
-    password or token.
+    Attributes:
+        name: the kind's name in the documentation.
+        read: parses a value. For an invalid value, it raises ValueError with a description of what it expects.
+        show: formats a value for a file, in a form that `read` accepts.
+        none: the word that stands for None, if the setting allows None.
+        is_secret: whether a value may contain a password or token.
     """
 
     name: str
@@ -61,7 +64,7 @@ class Kind:
     is_secret: bool = False
 
     def take(self, value: object) -> Any:
-        """Return `read` of a setting's value, without stray blanks around its texts."""
+        """Parse a setting's value, after trimming stray blanks around its texts. Raises ValueError."""
         return self.read(value if self.read is _read_path else _trimmed(value))  # a path trims itself
 
 
@@ -151,12 +154,16 @@ def setting(
     fallbacks: tuple[str, ...] = (),
     reloadable: bool = False,
 ) -> Any:
-    """Declare a field. default: `dict` for an empty one.
+    """Declare a field of a configuration class.
 
-    key: its dotted path in the file; "": its name, in the table of its class. variable: the environment variable that
-    sets it; "": derived from the class's prefix and the field's name; None: there is none. also: further variables.
-    fallbacks: variables that other programs set; the file overrides them. reloadable: a running node can take a new
-    value.
+    Args:
+        default: the default value. Pass `dict` for an empty dict.
+        key: the field's dotted path in the file. Empty means its name, in the table of its class.
+        variable: the environment variable that sets it. Empty derives the variable from the class's prefix and the
+            field's name. None means that no variable sets it.
+        also: further variables that set it.
+        fallbacks: variables that other programs set. The file overrides them.
+        reloadable: whether a running node can take a new value.
     """
     places = {"key": key, "variable": variable, "also": also, "fallbacks": fallbacks, "reloadable": reloadable}
     metadata = {"kind": kind, **places}
@@ -168,8 +175,10 @@ def setting(
 def section(cls: type[Config], *, key: str = "", prefix: str = "", without: tuple[str, ...] = ()) -> Any:
     """Declare a field that holds another configuration.
 
-    key: its table in the file; prefix: the prefix of its fields' variables; "": both derive from the field's name.
-    without: fields that are set elsewhere.
+    Args:
+        key: its table in the file. Empty derives the table from the field's name.
+        prefix: the prefix of its fields' environment variables. Empty derives the prefix from the field's name.
+        without: its fields that are set elsewhere.
     """
 
     def read(value: object) -> object:
@@ -182,39 +191,45 @@ def section(cls: type[Config], *, key: str = "", prefix: str = "", without: tupl
 
 
 def whole(default: int | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
-    """Declare a whole number."""
+    """Declare a setting that is a whole number from `low` to `high`.
+
+    `none` is the word for None, if that is allowed.
+    """
     return setting(default, _within(WHOLE, low, high, "a whole number from {} to {}", none), **places)
 
 
 def number(default: float | None, low: float, high: float, *, none: str | None = None, **places: Any) -> Any:
-    """Declare a number."""
+    """Declare a setting that is a number from `low` to `high`. `none` is the word for None, if that is allowed."""
     return setting(default, _within(NUMBER, low, high, "from {:g} to {:g}", none), **places)
 
 
 def seconds(
     default: float | None, low: float = 0.0, high: float = YEAR, *, none: str | None = None, **places: Any
 ) -> Any:
-    """Declare a duration."""
+    """Declare a setting that is a duration of `low` to `high` seconds.
+
+    `none` is the word for None, if that is allowed.
+    """
     return setting(default, _within(DURATION, low, high, "from {:g} to {:g} seconds", none), **places)
 
 
 def size(default: int | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
-    """Declare a number of bytes."""
+    """Declare a setting that is a size of `low` to `high` bytes. `none` is the word for None, if that is allowed."""
     return setting(default, _within(SIZE, low, high, "from {} to {} bytes", none), **places)
 
 
 def flag(default: bool, **places: Any) -> Any:
-    """Declare a boolean."""
+    """Declare a setting that is true or false."""
     return setting(default, FLAG, **places)
 
 
 def names(**places: Any) -> Any:
-    """Declare a set of names, empty by default."""
+    """Declare a setting that is a set of names, empty by default."""
     return setting(frozenset(), NAME_SET, **places)
 
 
 def statuses(default: frozenset[Status], **places: Any) -> Any:
-    """Declare a set of gRPC statuses."""
+    """Declare a setting that is a set of gRPC statuses."""
     return setting(default, STATUSES, **places)
 
 
@@ -274,7 +289,11 @@ def _read_flag(value: object) -> bool:
 
 
 def choice(options: Mapping[str, str]) -> Kind:
-    """Return the kind that accepts one of several words. options: lower-case spelling → the word that it means."""
+    """Return the kind of a setting that accepts one of several words, in any case.
+
+    Args:
+        options: maps each lower-case spelling to the word that it means.
+    """
     words = ", ".join(dict.fromkeys(options.values()))
 
     def read(value: object) -> str:

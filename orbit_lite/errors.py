@@ -76,9 +76,9 @@ PLATFORM = "orbit-lite"
 
 #: Trailing metadata with the exception of an actor's method: a JSON array of class name, arguments and attributes.
 RAISED_METADATA = "orbit-raised"
-#: The same for an error that `has_met_outage`. Its value means nothing.
+#: Trailing metadata that is present if the error `has_met_outage`. Its value means nothing.
 OUTAGE_METADATA = "orbit-outage"
-#: The same with the attributes of a UniqueViolation, as a JSON array.
+#: Trailing metadata with the attributes of a UniqueViolation, as a JSON array.
 _UNIQUE_METADATA = "orbit-unique"
 
 #: Characters of a peer's text that messages and logs keep.
@@ -244,7 +244,7 @@ class OrbitError(Exception):
 
     @property
     def particulars(self) -> tuple[tuple[str, str], ...]:
-        """Metadata from which `complete` sets a subclass's own attributes at the caller."""
+        """The metadata that carries a subclass's extra attributes to the caller, where `complete` restores them."""
         return ()
 
     @property
@@ -261,17 +261,17 @@ class OrbitError(Exception):
         return f"{text} ({', '.join(places)})" if places else text
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Process pools and task queues pickle errors. That must not call `__init__`, whose arguments differ."""
+        """Pickle the error without calling `__init__`, whose arguments differ by class. Process pools pickle errors."""
         return _blank, (type(self), self.args), vars(self)
 
 
 def mark_outage(error: OrbitError) -> None:
-    """Note that an outage of the database with the actors' state has led to an error."""
+    """Flag an error as caused by an outage of the database that stores the actors' state."""
     error._has_met_outage = True
 
 
 def has_met_outage(error: BaseException) -> bool:
-    """Return whether this node or the one that has sent an error has called `mark_outage` for it."""
+    """Return whether this node, or the node that sent the error, has flagged it as caused by a database outage."""
     return isinstance(error, OrbitError) and error._has_met_outage
 
 
@@ -561,7 +561,8 @@ class SerializationError(OrbitError):
 class ConversionError(SerializationError):
     """A decoded message has a missing, contradictory or out-of-range value.
 
-    field: dotted path of the invalid wire field, such as `vote.vote.vote_type`; empty for the value as a whole.
+    Attributes:
+        field: the dotted path of the invalid wire field, such as `vote.vote.vote_type`; empty for the value as a whole.
     """
 
     orb_code = "ORB-1501"
@@ -644,7 +645,7 @@ _KINDS = tuple(kind for kind in _KINDS_BY_CODE.values() if vars(kind).get("prefi
 
 
 def from_description(text: str, *, peer: str | None = None, method: str | None = None) -> OrbitError:
-    """Return the error that a text form describes, the only form in which Orbit-RS sends errors inside a stream.
+    """Parse an error's text form, which is the only form in which Orbit-RS sends errors inside a stream.
 
     Text without a known prefix becomes a plain `OrbitError`. The peer raised the error while it handled the call, so
     `executed` is the kind's default: an `InvocationFailed` ran, an `AddressableNotFound` did not.

@@ -22,7 +22,10 @@ _BETWEEN = frozenset({"orbit_lite", "asyncio", "click", "contextlib", "dataclass
 
 
 def warn(old: str, advice: str) -> None:
-    """Warn at the user's line that `old` is deprecated. A command says it on stderr, since Python would hide it."""
+    """Issue a DeprecationWarning about `old` at the user's calling line.
+
+    Inside an `orbit-lite` command, print it on stderr instead, since Python would hide the warning.
+    """
     text = f"{old} is deprecated: {advice}"
     frame: FrameType | None = sys._getframe()
     level = 1
@@ -36,7 +39,7 @@ def warn(old: str, advice: str) -> None:
 
 
 def warn_about(function: object, old: str, advice: str) -> None:
-    """Warn at the definition of a user's function that the library calls."""
+    """Issue a DeprecationWarning at the line that defines a user's function, for functions that the library calls."""
     code = getattr(function, "__code__", None)
     if code is None:
         warn(old, advice)
@@ -61,7 +64,11 @@ def deprecated(advice: str) -> Callable[[_Function], _Function]:
 
 
 class Moved:
-    """A deprecated attribute that reads and writes another one. place: such as `config.max_message_size`."""
+    """A descriptor for a deprecated attribute, which warns, and reads or writes the attribute that replaces it.
+
+    Args:
+        place: the dotted path of the new attribute, such as `config.max_message_size`.
+    """
 
     def __init__(self, place: str) -> None:
         self._place = place
@@ -82,7 +89,7 @@ class Moved:
 
 
 def load(path: str) -> Any:
-    """Import a module of old forms, and return it.
+    """Import a module that implements deprecated forms, and return it.
 
     Args:
         path: the module's path below `orbit_lite`, such as `rpc._old_forms`.

@@ -22,7 +22,12 @@ IsOld: TypeAlias = Callable[[Sequence[Any], Mapping[str, Any]], bool]
 
 
 def _adapt(adapter: str, is_old: IsOld) -> Callable[[_Decorated], _Decorated]:
-    """Return the decorator that gives old calls to an adapter, such as `raft._old_forms.start`."""
+    """Return a decorator that sends calls with deprecated arguments to an adapter, and other calls straight through.
+
+    Args:
+        adapter: the adapter's path below `orbit_lite`, such as `raft._old_forms.start`.
+        is_old: tells from a call's arguments whether it has the deprecated form.
+    """
 
     def decorate(new: Any) -> Any:
         if inspect.isclass(new):
@@ -49,7 +54,7 @@ def _load(adapter: str) -> Any:
 
 
 class _Both:
-    """A function and its adapter, as `inspect` sees them."""
+    """Shows `inspect` one signature with both a function's current and its deprecated parameters."""
 
     def __init__(self, new: Callable[..., Any], adapter: str) -> None:
         self.__wrapped__ = new
@@ -60,7 +65,7 @@ class _Both:
 
     @property
     def __signature__(self) -> Signature:
-        """The parameters of both. One is required only if both require it."""
+        """The merged signature of the function and its adapter. A parameter is required only if both require it."""
         signature = inspect.signature(self.__wrapped__)
         new = dict(signature.parameters)
         old = {p.name: p for p in list(inspect.signature(_load(self._adapter)).parameters.values())[1:]}
@@ -106,7 +111,7 @@ def _is_old_consensus(arguments: Sequence[Any], named: Mapping[str, Any]) -> boo
 
 
 def is_old_store(store: object) -> bool:
-    """Return whether a LogStore takes a snapshot in one call: `write_snapshot(meta, data, first_index=…)`."""
+    """Return whether a LogStore has the old API, which saves a snapshot in one call: `write_snapshot(meta, data)`."""
     write: Any = getattr(store, "write_snapshot", None)
     takes_data = getattr(getattr(write, "__code__", None), "co_argcount", 0) == 3 and not write.__defaults__
     return takes_data or (write is not None and not hasattr(store, "draft_snapshot"))

@@ -14,7 +14,10 @@ _NEW_PATHS = {f"orbit_lite.{old}": f"orbit_lite.{new}" for old, new in (RELOCATE
 
 
 class OldPaths:
-    """A finder and loader. It comes first, or Python would take a leftover folder of `__pycache__` for a package."""
+    """An import finder and loader for the old paths of modules that have moved.
+
+    It comes first in `sys.meta_path`, or Python would take a leftover folder of `__pycache__` for a package.
+    """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         # Each is a package without a folder, so that the old paths below it come here, too.
@@ -33,7 +36,10 @@ class OldPaths:
 
 
 class _OldModule(ModuleType):
-    """A module under its old path. It reads and writes each name where that is now, so `mock.patch` takes effect."""
+    """Stands in for a module that has moved, under its old path.
+
+    It reads and writes each name in the module that has the name now, so `mock.patch` takes effect.
+    """
 
     #: For each name that has moved elsewhere or was used: the module that has it, and its name there.
     _places: dict[str, tuple[str, str]]

@@ -298,5 +298,5 @@ def places_of(homes: Mapping[str, str]) -> dict[str, tuple[str, str]]:
 
 
 def old_places(path: str) -> dict[str, tuple[str, str]]:
-    """Return where each name that has left the module `path` is now, in the form of `places_of`."""
+    """Return, for each name that has moved out of the module `path`, its current module and its name there."""
     return places_of(MOVED_NAMES.get(path.removeprefix("orbit_lite."), {}))

@@ -2,7 +2,7 @@
 
 A message must have left before the thread that made it goes on, since its next step may keep the GIL for seconds. To
 wake the loop and wait for it costs ten times as much as the sending. But the loop's objects only need one user at a
-time, whichever thread that is. So the loop holds a baton, and puts it down while it sleeps.
+time, whichever thread that is. So the loop holds a lock, the *baton*, and releases it while it sleeps in `select`.
 """
 
 from __future__ import annotations
@@ -40,7 +40,10 @@ class _Baton:
 
 
 def lend(loop: asyncio.AbstractEventLoop) -> None:
-    """Allow `in_place_of` for the running loop, if it is of the usual kind. It must run until the process ends."""
+    """Let other threads act for the running loop while it sleeps, through `in_place_of`.
+
+    This has no effect unless the loop has a standard selector. The loop must run until the process ends.
+    """
     selector = selector_of(loop)
     is_usual = selector is not None and type(selector).__module__ == selectors.__name__  # gevent's needs its hub
     if FAST and selector is not None and is_usual and not loop.get_debug():  # in debug mode, it checks the thread
@@ -49,9 +52,12 @@ def lend(loop: asyncio.AbstractEventLoop) -> None:
 
 
 def in_place_of(loop: asyncio.AbstractEventLoop, send: Callable[[bytes], bool], data: bytes) -> bool:
-    """Return `send(data)`, during which the loop stands still, or False if the loop does not sleep now.
+    """Call `send(data)` from this thread while the loop sleeps, and keep the loop from running meanwhile.
 
-    The loop does not notice what `send` schedules, so the caller must wake it then.
+    The loop does not notice callbacks that `send` schedules, so the caller must wake it in that case.
+
+    Returns:
+        The result of `send`, or False without calling it if the loop is not available now.
     """
     baton = _batons.get(loop)
     if baton is None or not baton.is_offered or not baton.lock.acquire(blocking=False):
@@ -65,6 +71,6 @@ def in_place_of(loop: asyncio.AbstractEventLoop, send: Callable[[bytes], bool], 
 
 
 def is_borrowing(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether this thread is inside `in_place_of`, as a finalizer may be."""
+    """Return whether this thread is acting for the sleeping loop, inside `in_place_of`. A finalizer may run there."""
     baton = _batons.get(loop)
     return baton is not None and baton.borrower == threading.get_ident()

@@ -65,7 +65,7 @@ def close_connections() -> None:
 
 
 def _close_broken_connections() -> None:
-    """Close only the connections that no longer work, because any other task may be reading from a cursor."""
+    """Close this thread's broken connections. Old ones stay open, because another task may be reading from a cursor."""
 
     def close_if_broken(connection: Any) -> None:
         if connection.connection is not None and not connection.is_usable():
@@ -75,10 +75,10 @@ def _close_broken_connections() -> None:
 
 
 class AsyncStep:
-    """Has the shared thread close its broken connections before and after the step in the `async with` block.
+    """A context manager that closes Django's broken database connections before and after an async workflow step.
 
-    The thread takes its jobs in order, so the step need not wait for a check. Thus a slow query holds up no step that
-    does not use the ORM.
+    The checks run on the thread that `sync_to_async` shares. That thread takes its jobs in order, so the step need not
+    wait for a check. Thus a slow query delays no step that does not use the ORM.
     """
 
     async def __aenter__(self) -> None:
@@ -91,7 +91,10 @@ class AsyncStep:
 
 
 def _queue_check() -> bool:
-    """Let the shared thread check its connections soon. Return False if there is no Django."""
+    """Schedule a check for broken connections on the thread that `sync_to_async` shares.
+
+    Return False without Django.
+    """
     if _connection_handler() is None or "asgiref.sync" not in sys.modules:
         return False
     loop = asyncio.get_running_loop()
@@ -123,7 +126,10 @@ def current_settings() -> dict[str, object] | None:
 
 
 def set_up(values: dict[str, object]) -> None:
-    """Set Django up with the node's settings. In a test they differ from their module, and name another database."""
+    """Set Django up in a worker process, with the settings of the node that started the worker.
+
+    The settings module would not do: in a test, the node's settings differ from it, and name another database.
+    """
     settings = importlib.import_module("django.conf").settings
     if not settings.configured and not os.environ.get("DJANGO_SETTINGS_MODULE"):
         settings.configure()

@@ -26,7 +26,7 @@ _ASYNCIO_GLOBALS = vars(asyncio.tasks)
 
 
 def may_start_now(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether `start_now` may be used: it must neither pass over a hook for tasks nor interrupt another task."""
+    """Return whether a task may start eagerly now: that must neither bypass a hook for tasks nor interrupt a task."""
     if may_nest(loop):
         return False
     if AVOIDS_FINALIZERS and _is_patched(asyncio.Task.__init__):
@@ -47,10 +47,10 @@ if sys.version_info >= (3, 12):
 elif AVOIDS_FINALIZERS:
 
     class _Scheduled(Exception):
-        """Carries a task's first step and its context out of the constructor, before that registers the task."""
+        """Aborts `Task.__init__` before it registers the task. It holds the task's first step and its context."""
 
     class _NoLoop:
-        """Stands in for the loop while a task is made."""
+        """A fake event loop for `Task.__init__`, which raises `_Scheduled` when the task schedules its first step."""
 
         get_debug = bool
 
@@ -76,14 +76,17 @@ elif AVOIDS_FINALIZERS:
         return task
 
     def _finalize(task: asyncio.Task[None]) -> None:
-        """Do the collector's work: remove the task from `all_tasks`, and log an error that nobody has seen."""
+        """Clean up a task that has no finalizer: remove it from `all_tasks`, and log an unretrieved error."""
         task_references().discard(ref(task))
         task.__del__()
 
 else:
 
     class _FirstStep:
-        """Stands in for the loop while a task is made, and keeps the step that the task schedules."""
+        """A fake event loop for the constructor of a task.
+
+        It captures the task's first step instead of scheduling it.
+        """
 
         __slots__ = ("context", "step")
         get_debug = bool

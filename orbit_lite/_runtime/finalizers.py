@@ -45,10 +45,13 @@ def without_finalizer(cls: type[_T]) -> _T:
 
 
 def collect_while_stuck(first_waiter: Callable[[], object]) -> None:
-    """Collect garbage while a queue of calls stands still. first_waiter: returns its head, or None if it is empty.
+    """On PyPy, run the garbage collector whenever a queue of calls that wait for a stream makes no progress.
 
-    A loop that was left by `break` keeps its stream until its iterator is finalized. A program that waits for a stream
-    allocates nothing, so PyPy would never do that.
+    An `async for` loop that was left by `break` keeps its stream until its iterator is finalized. A program that waits
+    for a stream allocates nothing, so PyPy would never collect that iterator.
+
+    Args:
+        first_waiter: returns the head of the queue, or None if the queue is empty.
     """
     if FINALIZES_LATE:
         key = id(asyncio.get_running_loop()), first_waiter
@@ -57,7 +60,10 @@ def collect_while_stuck(first_waiter: Callable[[], object]) -> None:
 
 
 class _Watch:
-    """Looks at one queue until it is empty. Only its timer keeps it alive."""
+    """Polls one queue of calls until it is empty, and collects garbage when its head has not changed.
+
+    Only its timer keeps it alive.
+    """
 
     rests_until = 0.0  # for all queues of the process
 

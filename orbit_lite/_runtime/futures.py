@@ -1,4 +1,4 @@
-"""End futures whose callers may have left, and wake the callers of many futures together."""
+"""Complete futures whose waiters may have left, and wake the waiters of many futures together."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator
@@ -8,7 +8,7 @@ from orbit_lite._runtime.finalizers import AVOIDS_FINALIZERS, without_finalizer
 
 
 def settle(waiting: Iterable[asyncio.Future[Any]], outcome: object) -> None:
-    """Give each future that is not done the outcome: an exception to raise, or else its result."""
+    """Complete each future that is not done yet. An `outcome` that is an exception is raised; any other is returned."""
     for future in waiting:
         if future.done():
             continue
@@ -20,9 +20,10 @@ def settle(waiting: Iterable[asyncio.Future[Any]], outcome: object) -> None:
 
 
 class Batched(asyncio.Future[None]):
-    """A future that ends together with others. One callback of the event loop, `tell`, serves all their listeners.
+    """A future that completes together with others, so that one loop callback (`tell`) can run all their listeners.
 
-    listeners: set by whoever makes it; None once they are being told.
+    Attributes:
+        listeners: the future's callbacks. Its creator sets the list; it is None once `tell` has begun to call them.
     """
 
     if AVOIDS_FINALIZERS:  # `settle` leaves a finalizer nothing to report
@@ -37,7 +38,7 @@ class Batched(asyncio.Future[None]):
 
 
 def when_done(future: asyncio.Future[None], listener: Callable[[asyncio.Future[None]], object]) -> None:
-    """Like `add_done_callback`, but the listener may run in any context."""
+    """Call `listener` when the future is done, like `add_done_callback`, but in any context."""
     try:
         future.listeners.append(listener)  # type: ignore[attr-defined]
     except AttributeError:  # it is not `Batched`, or its listeners are being told

@@ -22,7 +22,7 @@ _put_aside: dict[object, tuple[Any, ...]] = {}
 
 
 def run_loop(main: Coroutine[Any, Any, None]) -> None:
-    """Do what `asyncio.run` does, in a background thread."""
+    """Run a coroutine in a new event loop, like `asyncio.run`, in a background thread that may be a gevent greenlet."""
     monkey = sys.modules.get("gevent.monkey")
     if monkey is None or not monkey.is_module_patched("threading"):
         _run_in_thread(main)
@@ -70,7 +70,7 @@ class _Tracer:
 
 
 def _swap(loop: Any, task: Any, hooks: tuple[Any, Any]) -> tuple[Any, ...]:
-    """Set what asyncio keeps for a thread, and return what it was."""
+    """Set the thread's running loop, current task and async generator hooks, and return their previous values."""
     old_loop, old_task, old_hooks = running_loop(), None, sys.get_asyncgen_hooks()
     if old_loop is not None and (old_task := asyncio.current_task(old_loop)) is not None:
         leave_task(old_loop, old_task)

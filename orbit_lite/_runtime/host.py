@@ -1,4 +1,4 @@
-"""What a restricted host may lack: the module `ssl`, threads, and its own files after the start."""
+"""Copes with restricted hosts, which may lack the module `ssl`, threads, or Python's files after the start."""
 
 from __future__ import annotations
 
@@ -42,15 +42,15 @@ HAS_SSL = not isinstance(cast(object, ssl), _NoSsl)
 
 
 def need_ssl(what: str = "TLS") -> None:
-    """Raise ConfigurationError if there is no `ssl`, as each use of it would later."""
+    """Raise ConfigurationError now if this Python lacks the module `ssl`. `what` names the feature that needs it."""
     if not HAS_SSL:
         raise ConfigurationError(f"{what} needs the module ssl, which this Python lacks")
 
 
 def need_threads(what: str, count: int = 1) -> None:
-    """Raise ConfigurationError unless so many threads can start now.
+    """Raise ConfigurationError unless `count` threads can start now. `what` names the feature that needs them.
 
-    Ask before using asyncio's executor: once that exists, `asyncio.run` needs a thread to end.
+    Call this before using asyncio's executor: once that exists, `asyncio.run` needs a thread to end.
     """
     done, threads = threading.Event(), list[threading.Thread]()
     try:
@@ -62,9 +62,15 @@ def need_threads(what: str, count: int = 1) -> None:
 
 
 def resolve_if_threadless(host: str | None) -> list[str]:
-    """Return the addresses of a host if asyncio could not look them up, or else nothing. None: all interfaces.
+    """Look up a host's addresses with a blocking call, if this process cannot start the thread that asyncio would use.
 
-    Raises OSError. The lookup blocks.
+    Raises OSError.
+
+    Args:
+        host: None stands for all interfaces.
+
+    Returns:
+        The addresses, or an empty list if asyncio can handle the host itself.
     """
     try:
         if ip_of(host or "") is None:

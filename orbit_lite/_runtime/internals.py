@@ -38,7 +38,10 @@ def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None
 
 
 def task_references() -> set[ref[asyncio.Task[Any]]]:
-    """Return the set behind `asyncio.all_tasks` on Python 3.11. Whoever adds a reference must remove it."""
+    """Return the set of weak references behind `asyncio.all_tasks` on Python 3.11.
+
+    Remove each reference that you add.
+    """
     references: set[ref[asyncio.Task[Any]]] = asyncio.tasks._all_tasks.data  # type: ignore[attr-defined]
     return references
 
@@ -74,14 +77,14 @@ FutureLike.loop = vars(FutureLike)["_loop"]
 
 
 class CustomLoop(asyncio.AbstractEventLoop):
-    """The base of a loop that keeps its timers itself."""
+    """The base class for an event loop that manages its own timers."""
 
     def on_timer_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Forget a timer. Its `cancel` calls this."""
         raise NotImplementedError
 
     def convert_set(self, futures: set[Any]) -> set[Any]:
-        """See `convert_wait_sets`."""
+        """Return the set that `asyncio.wait` should return in place of this set of done or pending futures."""
         raise NotImplementedError
 
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
@@ -114,7 +117,7 @@ class ManualLoop(asyncio.SelectorEventLoop):
             set_running_loop(outer)
 
     def poll_sockets(self: Any) -> None:
-        """Add the callbacks of the sockets that are ready, if it has any."""
+        """Schedule the callbacks of the loop's sockets that are ready, without blocking."""
         if self._selector._fd_to_key:
             self._process_events(self._selector.select(0))
 
@@ -124,7 +127,7 @@ class ManualLoop(asyncio.SelectorEventLoop):
     _make_self_pipe = _write_to_self
 
     def add_signal_handler(self, sig: int, callback: Callable[[*_Ts], object], *args: *_Ts) -> None:
-        """Make that pipe after all, since signals arrive through it."""
+        """Add a signal handler. First create the loop's wake-up pipe, since signals arrive through it."""
         if not hasattr(self, "_csock"):
             super()._make_self_pipe()  # type: ignore[misc]
         super().add_signal_handler(sig, callback, *args)
@@ -190,7 +193,7 @@ def awaited_by(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
 
 
 def has_finished_read(transport: asyncio.BaseTransport) -> bool:
-    """Return whether a proactor's read has taken something from the socket, and the protocol has not got it yet."""
+    """Return whether a proactor transport has read data from its socket that the protocol has not received yet."""
     read = getattr(transport, "_read_fut", None)
     return read is not None and (read.done() or not read._ov.pending)
 

@@ -46,7 +46,7 @@ def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[
 
 
 def cancel_before_close(future: _Future) -> _Future:
-    """Return a task or future, which will be cancelled if it is still pending when the program closes its loop."""
+    """Arrange to cancel a task or future if it is still pending when the program closes its loop, and return it."""
     hook = _hook_of(future.get_loop())
     if hook is not None:
         hook.pending[future] = None
@@ -77,7 +77,10 @@ class News:
 def _when_tasks_are_cancelled(
     loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]
 ) -> Callable[[], object]:
-    """Do what `before_close` does, on a loop that cancels its tasks before it ends."""
+    """Await `close()` when the loop cancels its tasks at its end. Return a function that cancels this.
+
+    It replaces `before_close` for a loop whose `close` method cannot be hooked.
+    """
 
     async def wait() -> None:
         try:
@@ -92,7 +95,10 @@ def _when_tasks_are_cancelled(
 
 
 def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook | None:
-    """Return a loop's hook, which is installed at its first use. Return None if a hook could not run that loop."""
+    """Return the `_Hook` that wraps a loop's `close`, and install it at the first call.
+
+    Return None for a loop that a hook could not run.
+    """
     hook = loop.close
     if isinstance(hook, _Hook) and hook in _hooks:
         return hook
@@ -105,7 +111,7 @@ def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook | None:
 
 
 class _Hook:
-    """Takes the place of a loop's `close`."""
+    """Replaces a loop's `close`: it cancels pending futures, runs the registered closers, and closes the loop."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.closers: dict[Callable[[], Awaitable[None]], None] = {}

@@ -32,10 +32,10 @@ def is_known(loop: AbstractEventLoop) -> bool:
 
 
 def may_nest(loop: AbstractEventLoop) -> bool:
-    """Return whether code that runs on this loop may run it again, or the loop is unknown."""
+    """Return whether code on this loop may re-enter the loop, as with nest_asyncio, or the loop's class is unknown."""
     if type(loop) not in _known_classes and not is_known(loop):
         return True
     # The import counts, too: a task may call `apply` and run the loop in one step, when it is too late to ask.
     if "nest_asyncio" in modules:
         return isinstance(loop, BaseEventLoop)  # it refuses other loops, such as uvloop
-    return hasattr(loop, NEST_ATTRIBUTE)  # copies of nest_asyncio under other names leave its mark
+    return hasattr(loop, NEST_ATTRIBUTE)  # copies of nest_asyncio under other names set it, too

@@ -17,9 +17,13 @@ _ENDED: Any = object()
 
 
 class ParkedTask:
-    """A task that lends its identity to coroutines. It is parked from the loop's next turn on, see `enter`.
+    """A reusable task under which coroutines run one after another, so that they need no tasks of their own.
 
-    may_park: called when a coroutine that had to wait ends. If it returns False, the task asks once more, and ends.
+    Between two coroutines the task is *parked*: idle, and ready for `enter`. It is first parked in the loop's next
+    turn.
+
+    Args:
+        may_park: called when a coroutine that had to wait ends. If it returns False, the task ends instead of parking.
     """
 
     __slots__ = ("_gate", "_is_parked", "_lent", "_loop", "_may_park", "task")
@@ -47,7 +51,7 @@ class ParkedTask:
         return True
 
     def leave(self) -> None:
-        """Stop being the current task after `enter`, instead of `run`."""
+        """Undo `enter` without running a coroutine: stop being the current task."""
         leave_task(self._loop, self.task)
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> bool:
@@ -93,7 +97,12 @@ def _rest(
     waits_for: asyncio.Future[Any] | None,
     thrown: BaseException | None,
 ) -> Generator[Any, Any, None]:
-    """Run the remaining steps, as a task does. thrown: set if the task was cancelled before it took over."""
+    """Drive a coroutine that has taken its first step to its end, as a task does.
+
+    Args:
+        waits_for: the future that the first step has yielded.
+        thrown: the cancellation, if the task was cancelled before it took the coroutine over.
+    """
     if thrown is not None and waits_for is not None and waits_for.cancel():
         thrown = None  # the future raises it
     while waits_for is not _ENDED:

@@ -65,10 +65,10 @@ def file_stamp(file: str) -> tuple[int, int] | None:
 
 
 def program_digest(cls: type) -> str:
-    """Return eight hex digits for the program that has an actor class.
+    """Return a digest of the application that defines an actor class, as eight hex digits. It changes with a deploy.
 
-    They cover the names and contents of the application's modules that are loaded at the first call for that class.
-    The class's own package counts also if it is installed. Folders, times and line ends do not count.
+    It covers the names and contents of the application's modules that are loaded at the first call for that class. The
+    class's own package counts also if it is installed. Folders, times and line ends do not count.
     """
     digests = _program_digests.setdefault(getattr(cls, LOADED_WITH, cls), {})
     own_package = cls.__module__.partition(".")[0]
@@ -85,7 +85,7 @@ def program_digest(cls: type) -> str:
 
 
 def next_program(digest: str) -> str:
-    """Return the digest after a deploy that changes no file, as in a test."""
+    """Return a new program digest derived from this digest, to simulate a deploy that changes no file, as in a test."""
     return _digest(digest.encode())
 
 

@@ -42,7 +42,10 @@ class _SettleFuture:
 
 
 class Wakeup(FutureLike):
-    """One wait of one task; await it once. Tasks treat it like a future (PEP 3156); cancelling the task ends it."""
+    """A light future on which one task waits once, and which can resume that task at once. See `fire`.
+
+    Tasks treat it like a future (PEP 3156). Cancelling the task ends the wait.
+    """
 
     __slots__ = ("_callback", "_cancelled", "_context", "is_done")
 
@@ -55,9 +58,10 @@ class Wakeup(FutureLike):
         self._cancelled: asyncio.CancelledError | None = None
 
     def fire(self, _: object = None) -> None:
-        """Continue the task now, or soon if it `may_nest`. Call this only where no task runs.
+        """Resume the waiting task now. Call this only where no task runs.
 
-        Do nothing if the task already continues.
+        On a loop that may be re-entered (`may_nest`), the task resumes in the loop's next turn instead. Do nothing if
+        the wait has already ended.
         """
         if may_nest(self.loop):
             self.fire_soon()
@@ -69,7 +73,7 @@ class Wakeup(FutureLike):
                 self._callback = None
 
     def fire_soon(self) -> None:
-        """Continue the task in the loop's next turn; do nothing if it already continues."""
+        """Resume the waiting task in the loop's next turn. Do nothing if the wait has already ended."""
         if not self.is_done:
             self.is_done = True
             if not _IMITATES and isinstance(self._callback, _SettleFuture):

@@ -23,7 +23,14 @@ _FIRST_NTSTATUS: Final = 0xC000_0000
 
 
 class Child:
-    """Starts this Python with arguments, and appends those for `attach`. Raises OSError. `close` must follow."""
+    """A child Python process with a pipe in each direction, which ends with its parent. Call `close` at the end.
+
+    Args:
+        arguments: the interpreter's arguments. The arguments that the child must pass to `attach` are appended.
+
+    Raises:
+        OSError: the process cannot start.
+    """
 
     def __init__(self, arguments: Sequence[str]) -> None:
         self._lock = threading.Lock()
@@ -49,12 +56,15 @@ class Child:
                 self._group.kill()
 
     def stop_blocking(self) -> None:
-        """After `kill`, let `reader` return only what is there. Raises ValueError after `close`."""
+        """Make `reader` non-blocking after `kill`, so that it returns only buffered data.
+
+        Raises ValueError after `close`.
+        """
         if sys.platform != "win32":  # there the pipe ends, because no process escapes its job object
             os.set_blocking(self.reader.fileno(), False)
 
     def close(self, patience: float = 0.0) -> str:
-        """Give the child some seconds, kill what is left, and return how the child has ended."""
+        """Wait up to `patience` seconds for the child, kill it and its children, and return its exit status as text."""
         with suppress(subprocess.TimeoutExpired):
             self._group.process.wait(patience)
         self.kill()
@@ -75,7 +85,10 @@ def _pipe(reading_side: ExitStack, writing_side: ExitStack) -> tuple[int, int]:
 
 
 def attach(arguments: Sequence[str]) -> tuple[BinaryIO, BinaryIO]:
-    """In the child, return its reader and its unbuffered writer. Its own children get neither."""
+    """In the child process, open the pipes to the parent, and return the reader and the unbuffered writer.
+
+    The child's own children inherit neither pipe.
+    """
     reader, writer = _join_group([int(argument) for argument in arguments])
     for descriptor in (reader, writer):
         os.set_inheritable(keep_private(descriptor), False)

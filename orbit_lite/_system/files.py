@@ -39,7 +39,7 @@ _NO_WINDOWS_NAME: Final = re.compile(
 
 
 class InUse(PermissionError):
-    """Windows has refused a file for a while. Usually another program has it open, so a later attempt may work."""
+    """Windows kept refusing access to a file. Usually another program has it open, so a later attempt may work."""
 
 
 def patiently(action: Callable[[], _T]) -> _T:
@@ -58,7 +58,7 @@ def patiently(action: Callable[[], _T]) -> _T:
 
 
 def replace(draft: Path, path: Path) -> None:
-    """Give a closed file the name of another, in one step. Raises InUse, OSError."""
+    """Atomically rename the closed file `draft` to `path`, replacing any file there. Raises InUse, OSError."""
     patiently(partial(draft.replace, path))
 
 
@@ -127,13 +127,19 @@ if sys.platform == "win32":
         return None
 
     def give_file(descriptor: int, owner: os.stat_result) -> None:
-        """Give an open file to the owner of another. Raises OSError."""
+        """Change an open file's owner to the owner in a `stat` result. Does nothing on Windows. Raises OSError."""
 
     def give_entry(name: str, folder: int, owner: os.stat_result) -> None:
-        """Give an entry of an open folder to the owner of another file. Follows no link. Raises OSError."""
+        """Change the owner of an entry in an open folder to the owner in a `stat` result. Does nothing on Windows.
+
+        It follows no link. Raises OSError.
+        """
 
     def owned_by_root(top: Path) -> Iterator[tuple[Path, str, int]]:
-        """Yield root's folders and files, each with its name and its folder's descriptor. No link leads elsewhere."""
+        """Yield the folders and files below `top` that the user root owns, as (path, name, descriptor of its folder).
+
+        It follows no symbolic link, and skips files with several hard links. It yields nothing on Windows.
+        """
         yield from ()
 
 else:

@@ -1,4 +1,4 @@
-"""Descriptors that a forked child must not hold: a lock, or a pipe whose end tells that this process has ended."""
+"""Keeps descriptors from forked children: a lock, or a pipe whose closing shows that this process has ended."""
 
 from __future__ import annotations
 
@@ -10,19 +10,22 @@ _private: set[int] = set()
 
 
 def keep_private(descriptor: int) -> int:
-    """Keep a descriptor from all children that are forked from now on, and return it. Close it by `close_private`."""
+    """Register a descriptor that forked children must not keep open, and return it. Close it by `close_private`."""
     _private.add(descriptor)
     return descriptor
 
 
 def close_private(descriptor: int) -> None:
-    """Close such a descriptor."""
+    """Close a descriptor that `keep_private` has registered."""
     _private.discard(descriptor)
     os.close(descriptor)
 
 
 def _let_go() -> None:
-    """Let the numbers lead nowhere. They stay taken, because their owners may still close them."""
+    """In a forked child, redirect the private descriptors to the null device.
+
+    Their numbers stay taken, because their owners may still close them.
+    """
     if not _private:
         return
     nowhere = os.open(os.devnull, os.O_RDWR)

@@ -1,4 +1,4 @@
-"""Listeners that outlast their clients' mistakes.
+"""Listens for connections in a way that a client cannot break by resetting its connection.
 
 asyncio's default loop on Windows, the proactor, closes a listening socket for good if a client resets its connection
 before it is accepted (CPython issue 93821). It also ties the socket to one process. So on that loop, a thread accepts,
@@ -37,7 +37,12 @@ _log = logging.getLogger("orbit_lite.rpc")
 async def create_server(
     make: Callable[[], asyncio.BaseProtocol], *address: Any, backlog: int, **options: Any
 ) -> asyncio.Server | ThreadListener:
-    """Listen, as `loop.create_server` does. backlog: how many connections the system queues. Raises OSError."""
+    """Start listening, as `loop.create_server` does. Raises OSError.
+
+    Args:
+        make: creates the protocol of each connection.
+        backlog: how many connections the system queues.
+    """
     loop = asyncio.get_running_loop()
     if isinstance(loop, BaseProactorEventLoop):
         bound = await loop.create_server(make, *address, start_serving=False, **options)
@@ -56,7 +61,10 @@ def set_backlog(server: asyncio.Server, backlog: int) -> None:
 
 
 class ThreadListener:
-    """Accepts for a server that does not serve itself. It has the methods of `asyncio.Server` that we use."""
+    """Accepts connections in a thread, for an `asyncio.Server` that is bound but does not serve.
+
+    It has the methods of `asyncio.Server` that we use.
+    """
 
     def __init__(self, server: asyncio.Server, make: Callable[[], asyncio.BaseProtocol], backlog: int) -> None:
         self._server = server

@@ -106,7 +106,7 @@ def _expand(key: bytes) -> list[bytes]:
 
 
 def _encrypt_block(round_keys: list[bytes], block: bytes) -> bytes:
-    """§5.1. The state lies in the block column by column."""
+    """Encrypt one block with AES (FIPS 197 §5.1). The block holds the state column by column."""
     state = _xor(block, round_keys[0])
     for number in range(1, _ROUNDS + 1):
         state = bytes(_SUBSTITUTIONS[state[5 * index % _BLOCK_BYTES]] for index in range(_BLOCK_BYTES))  # shifts rows
@@ -117,6 +117,6 @@ def _encrypt_block(round_keys: list[bytes], block: bytes) -> bytes:
 
 
 def _mix(column: bytes) -> bytes:
-    """§5.1.3."""
+    """Apply AES's MixColumns to one column (FIPS 197 §5.1.3)."""
     total = column[0] ^ column[1] ^ column[2] ^ column[3]
     return bytes(column[row] ^ total ^ _double(column[row] ^ column[(row + 1) % 4]) for row in range(4))

@@ -73,7 +73,10 @@ def python_options() -> list[str]:
 
 
 def ask_to_end(child: subprocess.Popen[bytes]) -> None:
-    """Let a child that ends with its stdin clean up and end. On Windows, `terminate` would kill it."""
+    """Ask a child process to clean up and exit: by SIGTERM, or on Windows by closing its stdin.
+
+    The child must exit when its stdin closes. On Windows, `terminate` would kill it without cleanup.
+    """
     if IS_WINDOWS and child.stdin is not None:
         child.stdin.close()
     else:
@@ -81,7 +84,10 @@ def ask_to_end(child: subprocess.Popen[bytes]) -> None:
 
 
 def end_as_orphan() -> NoReturn:
-    """Stop this process as SIGTERM does, and by force if that takes too long. For a thread other than the main one."""
+    """Stop this process by SIGTERM, and by force if that takes too long.
+
+    Call it from a thread other than the main one.
+    """
     signal.raise_signal(signal.SIGTERM)
     time.sleep(_ORPHAN_GRACE)
     os._exit(1)
@@ -125,7 +131,10 @@ if sys.platform == "win32":
         os._exit(_RESTART)
 
     def _run_until_it_ends() -> int:
-        """Run this program as a child, as often as it asks. A pipe passes signals on, and closes with this process."""
+        """Run this program as a child process, restart it whenever it asks, and return its last exit status.
+
+        A pipe forwards signals to the child, and closes when this process ends.
+        """
         reader, writer = os.pipe()
         handle = msvcrt.get_osfhandle(reader)
         os.set_handle_inheritable(handle, True)
@@ -192,7 +201,7 @@ def wait_until_stopped(pid: int) -> None:
 
 
 def cores_for_shards(cgroup: Path) -> int:
-    """Return `usable_cores`, but 1 on Windows, which has no shards."""
+    """Return how many CPU cores a node's shards may use; 1 on Windows, which has no shards."""
     return 1 if IS_WINDOWS else usable_cores(cgroup)
 
 
@@ -217,7 +226,7 @@ def resident_bytes() -> int | None:
 
 
 def cpu_clock_of(thread: int) -> Callable[[], float]:
-    """Return a clock of a thread's CPU time that other threads can read. It stays at 0 where the system has none."""
+    """Return a function by which any thread can read a thread's CPU time. It returns 0 if the system cannot tell."""
     if sys.platform != "win32" and sys.platform != "darwin":
         with suppress(AttributeError, OSError):
             return partial(time.clock_gettime, time.pthread_getcpuclockid(thread))

@@ -20,12 +20,12 @@ _PLAIN = re.compile(r"[\w./:=+-][\w./:=+@-]*", re.ASCII)
 
 
 def shell_word(value: object) -> str:
-    """Return a value's text so that this system's shell passes it on as one argument."""
+    """Quote a value's text so that this system's shell treats it as one argument."""
     return cmd_word(str(value)) if IS_WINDOWS else shlex.quote(str(value))
 
 
 def shell_line(words: Iterable[object]) -> str:
-    """Return a command whose arguments are these words."""
+    """Join words into a command line, quoting each for this system's shell."""
     return " ".join(map(shell_word, words))
 
 
@@ -43,9 +43,9 @@ def _in_quotes(text: str) -> str:
 
 
 def drop_unread_output() -> bool:
-    """Return whether the reader of stdout has left on Windows, and if so, send the rest of the output nowhere.
+    """On Windows, return whether stdout is a pipe whose reader has left. If so, discard all further output.
 
-    Elsewhere, that raises BrokenPipeError, which click handles. Windows calls it an invalid argument.
+    Other systems raise BrokenPipeError then, which click handles. Windows reports an invalid argument.
     """
     try:
         sys.stdout.flush()
@@ -58,7 +58,7 @@ def drop_unread_output() -> bool:
 
 
 def expand_wildcards(words: Iterable[str]) -> list[str]:
-    """Return the names of files as a POSIX shell would have passed them. Those of Windows leave * and ? as they are."""
+    """Expand * and ? in file arguments on Windows, whose shells do not. Elsewhere, return the words unchanged."""
     names: list[str] = []
     for word in words:
         is_pattern = IS_WINDOWS and ("*" in word or "?" in word)

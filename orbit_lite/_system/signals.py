@@ -43,7 +43,7 @@ def posix_signal(name: str) -> signal.Signals:
 
 @contextmanager
 def handling(numbers: Iterable[int], handle: Callable[[int, FrameType | None], object]) -> Iterator[None]:
-    """Give signals a plain handler within the block. Raises ValueError outside the main thread."""
+    """Handle these signals with `handle` during the block. Raises ValueError outside the main thread."""
     with ExitStack() as installed:
         for number in numbers:
             before = signal.signal(number, handle)
@@ -86,7 +86,7 @@ def _undone_in_children(number: int, before: Any) -> Iterator[None]:
 if sys.platform != "win32" and hasattr(os, "register_at_fork"):
 
     def _block() -> None:
-        """Hold our signals back during a fork: the parent may send one before the child has run `_undo`."""
+        """Block our signals during a fork: the parent may send one before the child has reset its handlers."""
         if _installed:
             _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [number for number, _, _ in _installed])
 

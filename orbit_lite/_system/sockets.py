@@ -27,7 +27,10 @@ if sys.platform == "linux":  # elsewhere, `shutdown` does not end a listener
 
 
 def hold_port(family: socket.AddressFamily, address: Any, *, reuse_port: bool) -> socket.socket:
-    """Return a listener for a server that starts later, and calls `take_over` then. Raises OSError."""
+    """Reserve a port: return a listening socket for a server that starts later. Raises OSError.
+
+    That server must get its socket from `take_over`.
+    """
     listener = socket.create_server(address, family=family, reuse_port=reuse_port)
     if reuse_port:
         _held.add(listener)
@@ -35,10 +38,11 @@ def hold_port(family: socket.AddressFamily, address: Any, *, reuse_port: bool) -
 
 
 def take_over(listener: socket.socket) -> socket.socket:
-    """Return the socket to serve on, in place of one from `hold_port`.
+    """Return the socket on which to serve a port that `hold_port` has reserved: `listener` itself, or a replacement.
 
-    After a fork, any process may start the server, so each has kept the socket. One that never serves would hold the
-    port open for good. So each that starts takes a socket of its own, if the port can be shared, and ends the copies.
+    After a fork, any process may start the server, so each has kept the socket. A process that never serves would keep
+    the port open for good. So each process that starts the server opens its own socket, if the port can be shared, and
+    shuts down the inherited copies.
     """
     if listener not in _copied:
         return listener
@@ -52,7 +56,10 @@ def take_over(listener: socket.socket) -> socket.socket:
 
 
 def bound_socket(family: socket.AddressFamily, address: Any, *, reuse_port: bool = False) -> socket.socket:
-    """Return a TCP socket that is bound, and does not listen. Old connections do not hinder it. Raises OSError."""
+    """Return a TCP socket that is bound but does not listen. Raises OSError.
+
+    Lingering connections of an earlier server on the port do not prevent the bind.
+    """
     sock = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
     try:
         if sys.platform != "win32":  # there, the first option would let others take the port
@@ -67,9 +74,10 @@ def bound_socket(family: socket.AddressFamily, address: Any, *, reuse_port: bool
 
 
 def check_unshadowed(family: socket.AddressFamily, address: Any) -> None:
-    """Raise OSError if a server has this port on all interfaces, or on loopback while the address means all.
+    """Raise OSError if another server uses this port on an overlapping address.
 
-    Linux refuses such a bind. macOS and Windows allow it, and then one server gets connections meant for the other.
+    That is a server on all interfaces, or a server on loopback while `address` means all interfaces. Linux refuses such
+    a bind. macOS and Windows allow it, and then one server gets connections meant for the other.
     """
     host, port = address[:2]
     if sys.platform != "linux" and port:
