@@ -1,8 +1,11 @@
-"""Reads and writes the rows of one collection for the running code, in any task or thread.
+"""Reads and writes the rows of one collection, so that the running code sees its own unsaved changes.
 
-A read takes effect when it returns: it first gets a page from the store, and then lays the buffer over it without
-another `await`. So `d[k] = await d.get(k) + 1` loses no update beside other tasks. Each access asks `Turns.admit`. Code
-that may not change the actor reads what is saved, as it does with the state.
+Changes go to the actor's write buffer. A read first gets a page of rows from the store, and then overlays the buffer
+without another `await`. So a read takes effect when it returns, and `d[k] = await d.get(k) + 1` loses no update beside
+other tasks. This works in any task or thread.
+
+Each access asks `Turns.admit` whether the running code may change the actor. Other code reads only what is saved, as it
+does with the state.
 """
 
 from __future__ import annotations
@@ -30,16 +33,22 @@ from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, Space
 _FIRST_PAGE: Final = 32
 #: Each further page is so many times as long, since each may cost a round trip to a database.
 _GROWTH: Final = 32
-#: The same for a scan with a limit, whose first page lacks only the rows that the turn has deleted.
+#: The growth for a scan with a limit, whose first page lacks only the rows that the turn has deleted.
 _GROWTH_WITH_LIMIT: Final = 4
 #: A store in memory never waits, so other tasks get their turn after this many reads.
 _READS_IN_A_ROW: Final = 32
-#: Above all keys.
+#: A key that sorts after all real keys.
 _TOP: Final = b"\xff" * (LONGEST_ROW_KEY + 1)
 
 
 class Access:
-    """turns: None for an instance that no node hosts."""
+    """Reads and writes the rows of one collection of an actor, through the actor's write buffer and the store.
+
+    Args:
+        declared: the collection's declaration.
+        rows: the actor's buffered rows and loaded values.
+        turns: the actor's turns, or None for an instance that no node hosts.
+    """
 
     __slots__ = ("_buffer", "_is_admitted", "_rows", "_space", "_turns", "declared")
 
@@ -52,7 +61,10 @@ class Access:
         self._is_admitted = True
 
     def admit(self) -> bytes:
-        """Decide what the running code sees until its next `await`, and return the header. Raises BadState."""
+        """Decide whether the running code sees unsaved changes, and return the header that the code sees.
+
+        The decision holds until the code's next `await`. Raises BadState if the header does not fit the declaration.
+        """
         self._is_admitted = self._turns is None or self._turns.admit()
         header = self._buffer.header(self._space, with_pending=self._is_admitted)
         self.declared.check_header(header)
@@ -72,7 +84,7 @@ class Access:
     # ------------------------------------------------------------ writing
 
     def writing(self) -> AbstractContextManager[object]:
-        """Return the lock that a change holds. Raises OrbitError unless the running code may make one."""
+        """Return the lock to hold while changing the collection. Raises OrbitError if the running code may not."""
         if (turns := self._turns) is None:
             return self._buffer.lock
         if not turns.admit() or not turns.commits.is_alive:
@@ -87,7 +99,17 @@ class Access:
         return self._buffer.lock
 
     def put(self, values: Mapping[bytes, Any], header: bytes | None, *, is_new: bool, floor: bytes = b"") -> None:
-        """Put in values, all or none, while `writing`. is_new: they replace all rows. Raises OrbitError."""
+        """Encode values and write them to the buffer, either all or none. Call it inside `with writing()`.
+
+        Args:
+            values: the values, by the keys of their rows.
+            header: the collection's new header, or None to keep it.
+            is_new: whether the values replace all rows.
+            floor: the key below which all rows are dropped, if any.
+
+        Raises:
+            OrbitError: a value cannot be saved, or the change is too large.
+        """
         if len(values) > PAGE_ITEMS:
             self._rows.refuse(self._buffer.problem_with(self._space, SpaceChange(dict.fromkeys(values), is_new)))
         tracked, size = [], 0
@@ -98,15 +120,21 @@ class Access:
         self.write(SpaceChange({each.key: each.written for each in tracked}, is_new, floor, header), tracked)
 
     def check_count(self, rows: int) -> None:
-        """Raise InvocationFailed if no call may change so many rows."""
+        """Raise InvocationFailed if this many rows are more than one call may change."""
         self._rows.refuse(rows_problem(rows, 0))
 
     def write(self, change: SpaceChange, values: Sequence[Tracked] = (), dropped: range = range(0)) -> None:
-        """Make a change, while `writing`; see `WorkingRows.write`. Raises OrbitError."""
+        """Write a change of rows to the buffer, inside `with writing()`; see `WorkingRows.write`. Raises OrbitError."""
         self._rows.write(self._space, change, values, dropped)
 
     def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
-        """Let the running task's loops know of keys that it is about to change, or whose row it has `found`."""
+        """Record keys for the running task's open loops over this dict, so that they can detect a newly added key.
+
+        Args:
+            usage: the turn's record of open loops, if any.
+            keys: the keys that the task is about to change, or has just read.
+            found: the row's bytes, if the task has just read the row.
+        """
         if usage is not None and usage.loops and (last := usage.loops.get(name := self._loop_name())) is not None:
             view = self._buffer.view(self._space)
             last.before = {key: found or view.get(key) for key in keys}
@@ -116,13 +144,17 @@ class Access:
         return self._space, id(running_loop() and asyncio.current_task())
 
     def clear(self) -> None:
-        """Drop all rows and the header, whatever it says. Raises OrbitError."""
+        """Delete all rows and the header, even if the header does not fit the declaration. Raises OrbitError."""
         with self.writing():
             if self._buffer.header(self._space):
                 self.write(SpaceChange(is_cleared=True))
 
     def expect_await(self, text: str) -> Callable[[], object]:
-        """Fail the running turn at its end, unless the returned function was called. text: what waits."""
+        """Make the running turn fail at its end unless the returned function is called, to catch a missing `await`.
+
+        Args:
+            text: the expression that must be awaited, for the error message.
+        """
         turn, token, unawaited = current_turn.get(), object(), self._rows.unawaited
         if turn is not None and turn.turns is self._turns and turn.instance is not None:
             self.writing()
@@ -143,7 +175,10 @@ class Access:
             page = await self._read(GetRows, [key])
 
     async def get_several(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Return what `get` would, for the keys that one read of the store settles."""
+        """Read the bytes of several rows with one read of the store. A row that does not exist maps to None.
+
+        The result omits the keys that this read did not cover, which may be all of them.
+        """
         page = await self._read(GetRows, keys[:PAGE_ITEMS])
         with self._buffer.lock:
             view = self._view()
@@ -160,16 +195,19 @@ class Access:
         limit: int | None = None,
         usage: Usage | None = None,
     ) -> AsyncGenerator[tuple[bytes, bytes], None]:
-        """Yield the keys and bytes of the rows with start <= key < end, each the next one at that moment.
+        """Yield the keys and bytes of the rows with start <= key < end, in the order of their keys.
 
-        usage: if given, raise Misuse when the running task adds a key that the scan would reach.
+        The scan sees changes that are made while it runs: it always yields the row that is next at that moment.
+
+        Args:
+            usage: if given, raise Misuse when the running task adds a key that the scan would reach.
         """
         page: RowPage | None = None
         stored: list[tuple[bytes, bytes | None]] = []  # the rest of the page, the next row last
         size, end = limit or _FIRST_PAGE, _TOP if end is None else end
         loops = {} if usage is None else usage.loops
         loops.setdefault(loop := self._loop_name(), Writes({}))
-        # What is passed as deleted may be back after an `await`, so only a row that is yielded moves `start` and `end`.
+        # A skipped, deleted row may be back after an `await`, so only a yielded row moves `start` and `end`.
         low, high = start, end
         while limit != 0:
             with self._buffer.lock:
@@ -204,7 +242,7 @@ class Access:
                     await self._check_loop(writes, start, end, page)
 
     async def _check_loop(self, writes: Writes, start: bytes, end: bytes, page: RowPage | None) -> None:
-        """Raise Misuse if these writes have added a key with start <= key < end."""
+        """Raise Misuse if the body of a loop has added a key with start <= key < end, which the loop would reach."""
         before: dict[bytes, object] = {}
         while writes.next is not None:
             before |= {key: data for key, data in writes.before.items() if start <= key < end and key not in before}
@@ -243,7 +281,7 @@ class Access:
             page = await self._read(GetRows, keys)
 
     async def _read(self, kind: type[GetRows | ScanRows], *arguments: Any) -> RowPage:
-        turns = cast(Turns, self._turns)  # without one, the buffer knows all rows
+        turns = cast(Turns, self._turns)  # without a node, the buffer has all rows, and this is not called
         if get_ident() != turns.thread:
             reading = asyncio.run_coroutine_threadsafe(self._read(kind, *arguments), turns.host.loop)
             return await asyncio.wrap_future(reading)
@@ -263,7 +301,10 @@ class Access:
     # ------------------------------------------------------------ values
 
     def load(self, key: bytes, data: bytes) -> Any:
-        """Return the value of a row that `get` or `scan` has just found. Raises OrbitError."""
+        """Decode the bytes of a row that was just read, and track the value for changes in place. Raises OrbitError.
+
+        If the row's value is loaded already, return that same object.
+        """
         reader = self._reader()
         with self._buffer.lock:
             if self._is_admitted and (tracked := self._rows.live(reader).values.get((self._space, key))) is not None:
@@ -278,7 +319,7 @@ class Access:
             return tracked.value
 
     def _decode(self, key: bytes, data: bytes) -> tuple[Tracked, bool]:
-        """Return the value, and whether the next read surely gives the same."""
+        """Decode a row. Return the tracked value, and whether decoding it again is certain to give an equal value."""
         codec = StateCodec(self.declared.values)
         try:
             value, written = codec.begin(data, None)
@@ -289,7 +330,14 @@ class Access:
         return tracked, written is not None
 
     def _save_defaults(self, tracked: Tracked, reader: Turn | None) -> bool:
-        """Save a value that has got a default or an upgrade which may differ next time. Return False if impossible."""
+        """Write a row back whose value has got a default or an upgrade, since the next read might get another.
+
+        Args:
+            reader: the read-only turn of the running code, if any.
+
+        Returns:
+            False if the row cannot be written now.
+        """
         change, turns = SpaceChange({tracked.key: tracked.written}), self._turns
         if turns is None or not self._is_admitted or not turns.commits.is_alive:
             return False
@@ -314,14 +362,17 @@ class Access:
 
 
 def _spans(page: RowPage, key: bytes) -> bool:
-    """Return whether a scan's page would have a key that the scan has yet to reach."""
+    """Return whether a page of a scan covers a key that lies ahead of the scan, and so would have its row."""
     return not page.has_more or (key < page.rows[0][0]) != (key < page.rows[-1][0])
 
 
 def _next_row(
     view: View, stored: Sequence[tuple[bytes, bytes | None]], start: bytes, end: bytes, *, is_reversed: bool
 ) -> tuple[bytes, bytes | None] | None:
-    """Return the first row of the buffer and the page together. Its value is None if it was deleted."""
+    """Return the key and bytes of a scan's next row, by merging the write buffer with a page from the store.
+
+    The bytes are None for a deleted row. The result is None if no row is left.
+    """
     key = view.first_key(start, end, is_reversed=is_reversed)
     if (
         stored

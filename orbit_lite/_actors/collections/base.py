@@ -1,7 +1,7 @@
-"""What `DurableDict` and `DurableList` share: how they reach their actor's rows, and how they refuse.
+"""The base of `DurableDict` and `DurableList`: how they reach their actor's rows, and how they report misuse.
 
-Changes need no `await`, since they go to the write buffer. Reads need one, since the rows may be on disk. What a plain
-dict or list can do and these cannot raises at once, and says what to write.
+Changes need no `await`, since they go to the write buffer. Reads need `await`, since the rows may be on disk. An
+operation of a plain dict or list that these classes lack raises at once, and the error says what to write instead.
 """
 
 from __future__ import annotations
@@ -27,11 +27,12 @@ _T = TypeVar("_T")
 
 
 class Collection(Declarable):
-    """What both kinds of collection share."""
+    """The base class of `DurableDict` and `DurableList`: a descriptor that binds the collection to an actor."""
 
-    #: For what a program may try, what to write instead. {0} stands for the collection.
+    #: The advice for each unsupported operation: what to write instead. {0} stands for the collection.
     _INSTEAD: ClassVar[Mapping[str, str]]
-    #: The turn in which the attribute has returned this object, and how often that had assigned to it by then.
+    #: The notes of the turn in which the attribute has returned this object, and how often that turn had assigned to
+    #: the attribute by then.
     _usage: Usage | None = None
     _assignments = 0
     _is_used = False
@@ -53,7 +54,11 @@ class Collection(Declarable):
         return bound
 
     def _for_reading(self) -> Self:
-        """Return a twin for a read that begins. A traceback or a broken loop may keep that, and expects no items."""
+        """Return a copy of this bound collection for a read to keep while it runs.
+
+        A traceback or an abandoned loop may keep the copy alive. That must not look like a program that still holds the
+        collection and expects its old items; see `_check_swap`.
+        """
         twin, self._is_used = object.__new__(type(self)), True
         twin.__dict__.update(self.__dict__)
         return twin
@@ -91,7 +96,10 @@ class Collection(Declarable):
             ]
 
     def _take(self, content: Any) -> Any:
-        """Return what `_replace` puts in. Raises InvocationFailed as soon as that is more than a call may change."""
+        """Collect the items of an assignment or an update, in the form that `_replace` takes.
+
+        Raises InvocationFailed as soon as there are more items than one call may change.
+        """
         raise NotImplementedError
 
     def _replace(self, content: Any) -> None:
@@ -102,7 +110,11 @@ class Collection(Declarable):
         return "items" if self._declared is None else self._declared.name
 
     def _check_swap(self) -> None:
-        """Raise Misuse if a plain list or dict would still have its old items here. The turn then saves nothing."""
+        """Raise Misuse, and fail the turn, if the program uses this object after assigning to its attribute.
+
+        After `old = self.items; self.items = []`, a plain list `old` would still have its items, but this object would
+        not.
+        """
         if (usage := self._usage) is not None and usage.assignments.get(self._name, 0) != self._assignments:
             if (turn := current_turn.get()) is not None and turn.usage is usage:
                 turn.failure = swap_problem(self._name)
@@ -143,7 +155,7 @@ class Collection(Declarable):
     # ------------------------------------------------------------ both kinds
 
     def clear(self) -> None:
-        """Remove everything. That costs the same for any length. The positions of a list begin at 0 again."""
+        """Remove all items. That costs the same for any length. The positions of a list begin at 0 again."""
         self._access().clear()
 
     def _read_later(self, form: str, read: Callable[[], Coroutine[Any, Any, _T]]) -> Pending[_T]:
@@ -152,7 +164,12 @@ class Collection(Declarable):
         return Read(self._name, form, read, usage)
 
     def _change_later(self, form: str, change: Callable[[Self], Coroutine[Any, Any, _T]]) -> Pending[_T]:
-        """Return a change that needs a read. If it is never awaited, the turn fails."""
+        """Return an awaitable for a change that must read first, such as `pop`. The turn fails if it is not awaited.
+
+        Args:
+            form: how a program writes the operation, with {} for the collection.
+            change: does the operation on the collection that it gets.
+        """
         awaited = self._access().expect_await(form.format(f"self.{self._name}"))
 
         def begin() -> Coroutine[Any, Any, _T]:
@@ -167,7 +184,7 @@ class Collection(Declarable):
 
     @property
     def _orbit_advice(self) -> str:
-        """What to write instead of returning or saving the collection; see `kind_of`."""
+        """The advice in the error for a program that tries to return or save the collection itself; see `kind_of`."""
         return self._INSTEAD["copy"].format(f"self.{self._name}")
 
     def __repr__(self) -> str:
@@ -198,7 +215,7 @@ class Collection(Declarable):
 
 
 def checked_count(count: int | None, name: str) -> int | None:
-    """Return an argument that is None or a whole number from 0 up. Raises TypeError or ValueError."""
+    """Return `count` if it is None or a whole number from 0 up. Otherwise raise TypeError or ValueError."""
     if count is not None and index(count) < 0:
         raise ValueError(f"{name}={count}: must not be negative")
     return count

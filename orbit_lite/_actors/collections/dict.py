@@ -1,4 +1,4 @@
-"""`DurableDict`: one row for each key. The keys of the rows sort like the keys of the dict."""
+"""`DurableDict`, an actor's dict that is saved as one row for each key. The rows sort like the dict's keys."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _K = TypeVar("_K")
 _V = TypeVar("_V")
 _T = TypeVar("_T")
 
-#: No default was given, and a key has no value.
+#: Sentinels: `_MISSING` says that no default was given, and `_ABSENT` that a key has no value.
 _MISSING: Any = object()
 _ABSENT: Any = object()
 
@@ -195,11 +195,11 @@ class DurableDict(Collection, Generic[_K, _V]):
         )
 
     def keys(self, **bounds: Unpack[Bounds[_K]]) -> Scan[_K]:
-        """Like `items`, but return only the keys."""
+        """Return the keys in order, for `async for`, or as a list for `await`. It takes the options of `items`."""
         return self._scan("keys", lambda access, key, _: access.declared.decode(key), **bounds)
 
     def values(self, **bounds: Unpack[Bounds[_K]]) -> Scan[_V]:
-        """Like `items`, but return only the values."""
+        """Return the values in key order, for `async for`, or as a list for `await`. Options are as for `items`."""
         return self._scan("values", Access.load, **bounds)
 
     def __aiter__(self) -> AsyncIterator[_K]:

@@ -1,4 +1,7 @@
-"""Finds the collections in an actor's class, and makes the class durable if they are all that it has."""
+"""Finds the `DurableDict` and `DurableList` attributes of an actor's class, and installs their descriptors.
+
+A class that has collections but no `state` gets an empty state, so that it is durable.
+"""
 
 from __future__ import annotations
 
@@ -25,12 +28,17 @@ is_constructing: ContextVar[bool] = ContextVar("orbit_lite.constructing", defaul
 
 
 class Declarable:
-    """The part of a collection that a class needs. _kind: "dict" or "list".
+    """The part of a collection that is needed to declare it in an actor's class: its kind and its options.
 
-    An object is one of three things: the options that a class body gives, the attribute that `@actor` puts into the
-    class, or the collection that this attribute returns for an instance.
+    An instance plays one of three roles: the options that a class body gives, the descriptor that `@actor` puts into
+    the class, or the collection that this descriptor returns for an actor instance.
+
+    Args:
+        saved_as: the attribute's earlier name, under which its rows are saved.
+        upgrades: functions that migrate older values, oldest first.
     """
 
+    #: "dict" or "list".
     _kind: ClassVar[str]
 
     def __init__(self, *, saved_as: str | None = None, upgrades: Sequence[Upgrade] = ()) -> None:
@@ -42,9 +50,9 @@ class Declarable:
 
 
 def declare_collections(cls: type) -> list[Declared]:
-    """Give the class an attribute for each of its collections, and return them. Raises ConfigurationError.
+    """Install a descriptor for each collection of an actor class, and return the collections' declarations.
 
-    It may be called again, when more of the names in the annotations are defined.
+    This may be called again, when more of the names in the annotations are defined. Raises ConfigurationError.
     """
     annotations = {name: hint for base in reversed(cls.__mro__) for name, hint in annotations_of(base).items()}
     given = [name for base in cls.__mro__ for name, value in vars(base).items() if isinstance(value, Declarable)]
@@ -67,7 +75,7 @@ def declare_collections(cls: type) -> list[Declared]:
 
 
 def check_collections(cls: type) -> bool:
-    """Return whether the class has collections. Raises ConfigurationError if a node cannot save or make them."""
+    """Return whether an actor class has collections. Raises ConfigurationError if a node cannot save or create them."""
     collections = declare_collections(cls)
     for declared in collections:
         declared.check()
@@ -127,7 +135,7 @@ def _declare(cls: type, name: str, kind: type[Declarable], default: Any, spaces:
 
 
 def construct(make: Callable[[], Any]) -> Any:
-    """Make an instance for a node. Its collections are not there yet."""
+    """Create an actor instance by calling `make`, and forbid the use of its collections during `__init__`."""
     token = is_constructing.set(True)
     try:
         return make()
@@ -137,7 +145,7 @@ def construct(make: Callable[[], Any]) -> Any:
 
 @dataclass(frozen=True)
 class NoState:
-    """The state of an actor that has only collections. A later version of its class may add one."""
+    """The empty state of an actor that has only collections. A later version of its class may add a real state."""
 
 
 def empty_state(cls: type, upgrades: Sequence[Upgrade]) -> StateType:

@@ -1,4 +1,7 @@
-"""`DurableList`: one row for each position. Its header has its bounds, so appending and counting read nothing."""
+"""`DurableList`, an actor's list that is saved as one row for each position.
+
+The list's header holds its first and last positions, so appending and counting read no rows.
+"""
 
 from __future__ import annotations
 
@@ -170,7 +173,7 @@ class DurableList(Collection, Generic[_V]):
     def __getitem__(self, position: builtins.slice) -> Scan[_V]: ...
 
     def __getitem__(self, position: int | builtins.slice) -> Coroutine[Any, Any, Any]:
-        """Return the item at a position, or else raise IndexError. For `[start:stop]`, see `slice`."""
+        """Return the item at a position, or else raise IndexError. `[start:stop]` returns a range, as `slice` does."""
         if not isinstance(position, builtins.slice):
             return self._read_later("{}[position]", lambda: self._for_reading()._get(position))
         if position.step not in (None, 1):
@@ -207,7 +210,7 @@ class DurableList(Collection, Generic[_V]):
     def items(
         self, start: int | None = None, stop: int | None = None, *, reverse: bool = False, limit: int | None = None
     ) -> Scan[tuple[int, _V]]:
-        """Like `slice`, but return each item with its position.
+        """Return (position, item) pairs with start <= position < stop, for `async for`, or as a list for `await`.
 
         Args:
             reverse: the newest item first.
@@ -274,7 +277,10 @@ class DurableList(Collection, Generic[_V]):
 
 
 async def _row(access: Access, key: bytes) -> bytes | None:
-    """Return the bytes of an item, or None if it was removed meanwhile."""
+    """Return the bytes of a list's item, or None if another task has removed it during the read.
+
+    Raises StorageError if the item should exist, but the store lacks it.
+    """
     if (data := await access.get(key)) is None and position_of_key(key) in _positions(access):
         raise StorageError(f"the store has lost {access.declared.row_name(key)}")
     return data

@@ -1,7 +1,7 @@
-"""What a read of a collection returns: a coroutine that refuses every use but `await`.
+"""Catches a missing `await` on a read of a collection, by returning a coroutine that refuses every other use.
 
-A plain coroutine is true, equals nothing and has a text. So without `await`, `if d.contains(key):` would be silently
-wrong.
+A plain coroutine is truthy, compares unequal to everything, and can be formatted. So without `await`,
+`if d.contains(key):` would be silently wrong.
 """
 
 from __future__ import annotations
@@ -27,7 +27,13 @@ _USES = (
 
 
 class Pending(Coroutine[Any, Any, _T]):
-    """name: the collection. form: how a program writes the read, with {} for it. begin: returns the coroutine."""
+    """A lazy coroutine for an operation on a collection. Any use other than `await` raises an error with advice.
+
+    Args:
+        name: the collection's attribute name.
+        form: how a program writes the operation, with {} for the collection, such as "{}.get(key)".
+        begin: creates the real coroutine, when this object is first awaited.
+    """
 
     __slots__ = ("_begin", "_form", "_name", "_work")
 
@@ -67,7 +73,7 @@ class Pending(Coroutine[Any, Any, _T]):
 
     @property
     def _orbit_advice(self) -> str:
-        """What to write instead; see `kind_of`."""
+        """The advice in the error for a program that uses or returns this object without `await`; see `kind_of`."""
         return f"write `await {self._text}`"
 
     def _refuse(self, *_: object) -> NoReturn:
@@ -108,7 +114,10 @@ for _name in _OPERATORS:
 
 
 class Read(Pending[_T]):
-    """A read of one value. `read is None` cannot be refused, so the turn fails if it is dropped without `await`."""
+    """An awaitable read of one value from a collection. The turn fails if the read is dropped without `await`.
+
+    That catches mistakes such as `d.get(key) is None`, which no object can refuse.
+    """
 
     __slots__ = ("__weakref__", "_notes", "_token")
 
@@ -160,5 +169,5 @@ class Scan(Pending[list[_T]]):
 
     @property
     def _orbit_advice(self) -> str:
-        """What to write instead; see `kind_of`."""
+        """The advice in the error for a program that uses this object without `await` or `async for`; see `kind_of`."""
         return f"write `async for … in {self._text}`, or `await {self._text}` for a list"

@@ -1,15 +1,17 @@
-"""The indexes that a state's class declares, and the keys that a state has in them.
+"""Finds the indexes that a state's class declares, and computes a state's keys in them.
 
-The actor's node computes the keys, and each change carries them, so no user code runs when a change is applied.
-None may run there, because the replicas may have different user code.
+The actor's node computes the keys, and each change carries them. So no user code runs when a change is applied, which
+is required because the replicas may have different user code.
 
-An index's name in the store has a digest of the field's type, its default and the number of upgrades. A class that
-differs in these has another index, which is filled before anyone relies on it. No name can stand for code, so:
+An index's name in the store contains a digest of the field's type, its default and the number of upgrades. A class that
+differs in these has another index, which is filled before anyone relies on it. But a name cannot stand for code, so:
 
-- A default that the name lacks, such as a factory's, is saved in the record before its key is.
-- Keys that come from upgrades are checked by each node when it starts. To save those states would make a wrong upgrade
-  final, and lock out the nodes with the older class. All other actors have the `mark`, an index without entries.
-  The index `origin` has the fingerprint of the upgrades that gave an actor its keys, so the same code skips the check.
+- A default that the name does not cover, such as a factory's, is saved in the actor's record before its key is.
+- Each node, when it starts, checks the keys that come from upgrades. Saving the upgraded states instead would make a
+  wrong upgrade final, and lock out the nodes with the older class.
+- The actors that need no such check belong to the *version index*, an index without entries.
+- The *origin index* holds the fingerprint of the upgrades that gave an actor its keys, so the same code skips the
+  check.
 """
 
 from __future__ import annotations
@@ -41,18 +43,19 @@ from orbit_lite.model._rows import IndexKey
 
 __all__ = ["WHOLE", "Field", "Indexed", "Indexes", "Unique", "check_index_annotations", "shortened"]
 
-#: An index holds keys of up to this many bytes whole. Of a longer one, it holds that many and a digest.
+#: An index stores keys of up to this many bytes whole. Of a longer key, it stores this many bytes and a digest.
 WHOLE: Final = LONGEST_INDEX_KEY - 32
-#: The part of its time for which a query or a call waits for an index, a transaction or a database. Then it says why.
+#: The fraction of its timeout for which a query or a call waits for an index, a transaction or a database. The rest is
+#: left for an error that says why.
 WAIT_SHARE: Final = 0.8
 
 
 class Indexed:
-    """Marks a field of a state by which `find` can search: `owner: Annotated[str, Indexed] = ""`."""
+    """Annotates a field of a state so that `find` can search by it: `owner: Annotated[str, Indexed] = ""`."""
 
 
 class Unique(Indexed):
-    """Marks an indexed field whose value no two actors of the type share, unless it is None.
+    """Annotates an indexed field whose value no two actors of the type share, unless it is None.
 
     A call or transaction that would take another actor's value raises UniqueViolation, and changes nothing.
     """
@@ -60,18 +63,23 @@ class Unique(Indexed):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Field:
-    """A field of a state whose values have keys. index: its name in the store; empty if it has none."""
+    """A field of an actor's state that queries can compare and sort by.
+
+    Attributes:
+        keys: encodes the field's values as bytes that sort like the values.
+        index: the name of the field's index in the store, or "" if it has no index.
+    """
 
     name: str
     annotation: Any
     keys: Keys
     index: str = ""
     is_unique: bool = False
-    #: The key of its default, if the name of the index stands for that.
+    #: The key of the field's default, if the index's name covers that default.
     default: bytes = b""
 
     def key_in(self, state: object) -> bytes:
-        """Return the key of the field's value. Raises BadState."""
+        """Return the index key for this field's value in a state. Raises BadState if the value has no key."""
         try:
             return self.keys.encode(getattr(state, self.name))
         except (Misfit, AttributeError) as error:
@@ -79,15 +87,21 @@ class Field:
 
 
 def shortened(key: bytes) -> bytes:
-    """Return a key as an index holds it."""
+    """Return a key as an index stores it: a long key is cut off, and a hash of the whole key is appended."""
     return key if len(key) <= WHOLE else key[:WHOLE] + hashlib.sha256(key).digest()
 
 
 class Indexes:
-    """The fields of an actor class's state. Raises ConfigurationError for a marked field that cannot be indexed.
+    """The indexes of one actor class's state. It computes the keys of saved states in these indexes.
 
-    annotations: those of all fields, by name. fields: those with an index. mark, origin: empty if no actor needs one.
-    upgrades: its own, or else those that others declare for its class.
+    The constructor raises ConfigurationError if a field with `Indexed` or `Unique` cannot be indexed.
+
+    Attributes:
+        annotations: the annotations of all fields of the state, by name.
+        fields: the fields that have an index.
+        upgrades: the actor's own upgrades, or else the upgrades that other actors declare for the state's class.
+        version_index: the name of the index of the actors whose keys need no check, or "" if no actor needs a check.
+        origin: the name of the index that records which upgrades gave an actor its keys, or "" if it is not needed.
     """
 
     def __init__(self, actor: type, states: StateType) -> None:
@@ -118,7 +132,7 @@ class Indexes:
             yield Field(name, annotation, keys, index, is_unique, default)
 
     def field(self, name: str) -> Field:
-        """Return a field, with or without an index. Raises InvalidQuery."""
+        """Return the state's field of this name, indexed or not. Raises InvalidQuery if queries cannot use it."""
         for field in self.fields:
             if field.name == name:
                 return field
@@ -147,7 +161,10 @@ class Indexes:
         return [field.key_in(state) for field in fields]
 
     def index_keys(self, record: bytes) -> Sequence[IndexKey]:
-        """Return the keys of a saved state in all indexes; none if it has none, so that its actor lacks them."""
+        """Return the keys of a saved state in all indexes.
+
+        The result is empty if the indexed fields do not load. The actor then counts as missing from the indexes.
+        """
         try:
             keys = self.keys_in(record, self.fields)
         except BadState:
@@ -155,14 +172,18 @@ class Indexes:
         return [IndexKey(field.index, shortened(key)) for field, key in zip(self.fields, keys, strict=True)]
 
     def is_upgraded(self, record: bytes) -> bool:
-        """Return whether a state that loads has had all upgrades."""
+        """Return whether a saved state has had all upgrades of today's class. The state must be one that loads."""
         _, done = unpack(record, run := Run(STATE))
         if self.states.upgrades:
             return done == len(self.upgrades)
         return has_had(owners_of(self.states.cls), run.stamp)
 
     def lasting(self, record: bytes) -> bytes:
-        """Return a saved state with the values of indexed fields that the next read would make anew, if it has any."""
+        """Return a saved state in a form whose indexed fields load the same on every read.
+
+        A field that the record lacks may get another value each time, as from a default factory. Such values are
+        written into the returned record. If there are none, the record is returned unchanged.
+        """
         with suppress(Misfit, OrbitError):  # `keys_in` says why it does not load
             saved, done = unpack(record, run := Run(STATE))
             is_upgraded, codec = done == len(self.states.upgrades), StateCodec(self.states)
@@ -186,7 +207,14 @@ def _index_name(field: str, meaning: str) -> str:
 
 
 def check_index_annotations(actor: type, collections: Container[str]) -> None:
-    """Raise ConfigurationError for a mark on an actor's own attribute, and warn of one in a collection's values."""
+    """Report `Indexed` and `Unique` outside the state's fields, where they have no effect.
+
+    Raise ConfigurationError for such an annotation on an attribute of the actor itself, and warn if it is inside the
+    values of a collection.
+
+    Args:
+        collections: the names of the actor's collections.
+    """
     for name in dict.fromkeys(name for base in actor.__mro__ for name in annotations_of(base)):
         problem = f"{actor.__name__}.{name}: Indexed and Unique work only on the fields of the state"
         try:
@@ -208,7 +236,10 @@ def _own_index_kinds(annotated: Any) -> list[type]:
 
 
 def _default_key(keys: Keys, default: object) -> bytes:
-    """Return the key of a record that is older than the field; empty for kinds that may differ in each process."""
+    """Return the index key of a field's default, which records that are older than the field get.
+
+    Return b"" if there is no constant default, or if it is a date, a float or a UUID, which may differ in each process.
+    """
     with suppress(Misfit):
         if default is not MISSING and not isinstance(default, date | float | UUID):
             return keys.encode(default)
@@ -216,7 +247,7 @@ def _default_key(keys: Keys, default: object) -> bytes:
 
 
 def _annotations(state: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the fields of a record with their whole annotations."""
+    """Yield the name and the annotation, with its `Annotated` metadata, of each field of a state's class."""
     cls = get_origin(state) or state
     infos = getattr(cls, "model_fields", None) or getattr(cls, "__pydantic_fields__", {})
     types = {attribute.name: attribute.type for attribute in getattr(cls, "__attrs_attrs__", ())}
@@ -229,7 +260,14 @@ def _annotations(state: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _index_kinds(annotation: Any, seen: list[Any]) -> Iterator[type]:
-    """Yield the marks of a field. seen: the classes and aliases around it. Raises ConfigurationError for inner ones."""
+    """Yield `Indexed` or `Unique` for each such annotation on a field's type.
+
+    Args:
+        seen: the classes and aliases around the annotation, to stop at recursive types.
+
+    Raises:
+        ConfigurationError: such an annotation is nested inside the type, as in `list[Annotated[str, Indexed]]`.
+    """
     origin, parts = get_origin(annotation) or annotation, get_args(annotation)
     if origin is Literal or (isinstance(origin, type) and codec_of(origin)) or any(origin is known for known in seen):
         return

@@ -1,9 +1,11 @@
-"""Puts actors into the indexes of their type: active ones with each change, and saved ones that lack an index.
+"""Keeps all actors of a type in its indexes: active actors with each change, and saved actors by a background task.
 
-An actor lacks an index if a class without that index has written it last. The filler reads such records in pieces, and
-commits only their keys. The store refuses a fill if the record has changed meanwhile, so no actor is activated or
-disturbed, any number of nodes may fill at once, and a filler that stops loses nothing. Only an actor whose
-default must be saved is claimed, which ends its activation. `indexes` says why, and which keys each node checks itself.
+An actor *lacks* an index if a class without that index has written it last. The filler reads such records in batches,
+and commits only their keys. The store refuses such a commit if the record has changed meanwhile. So no actor is
+activated or disturbed, any number of nodes may fill at once, and a filler that stops loses nothing.
+
+Only an actor whose default must be saved is claimed, which ends its activation. The module `fields` says why, and which
+keys each node checks itself.
 """
 
 from __future__ import annotations
@@ -27,9 +29,9 @@ from orbit_lite.model._rows import ActorPage, IndexKey, SavedActor, ScanActors, 
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Actors in one piece. The event loop runs other work between two pieces.
+#: Actors in one batch. The event loop runs other work between two batches.
 _PIECE = 200
-#: Seconds between two looks, at first and at most. Queries and refused commits ask for a look at once.
+#: Seconds between two checks, at first and at most. Queries and refused commits ask for a check at once.
 _FIRST_PAUSE, _LONGEST_PAUSE = 0.5, 3600.0
 #: Most seconds for which a filler watches whether another one is at work.
 _WATCH = 0.5
@@ -37,10 +39,13 @@ _MOST_DUPLICATES = 100
 
 
 class Filler:
-    """`run` is its task.
+    """Adds the saved actors of one type to the indexes that they are missing from. `run` is its background task.
 
-    lacked: the fields whose index was not ready at the last look. problem: why the last pass left actors out.
-    unchecked: the mark, until this node has checked the keys of the actors that lack it.
+    Attributes:
+        lacked: the fields whose index was not complete at the last check.
+        problem: why the last pass has left actors out, or "".
+        unchecked: a list with the name of the version index, until this node has checked the keys of the actors outside
+            that index; then empty.
     """
 
     def __init__(self, records: Records, actor_type: str, indexes: Indexes) -> None:
@@ -52,10 +57,10 @@ class Filler:
         self._type = actor_type
         self._code: bytes | None = None  # the fingerprint of the upgrades during a pass
         self._is_wanted = asyncio.Event()
-        self._filling: dict[Field, None] = {}  # those of which the log says so
+        self._filling: dict[Field, None] = {}  # the fields whose filling was logged
 
     def wake(self) -> None:
-        """Ask for a look, because an actor may lack an index."""
+        """Make the background task check the indexes soon, because an actor may be missing from one."""
         self._is_wanted.set()
 
     async def run(self) -> None:
@@ -85,7 +90,7 @@ class Filler:
             pause = min(2 * pause, _LONGEST_PAUSE)
 
     async def look(self) -> Sequence[Field]:
-        """Return the fields whose index is not ready. Raises OrbitError."""
+        """Ask the store which indexes still lack actors, and return their fields. Raises OrbitError."""
         if self.unchecked and await self._has_same_origin():
             self.unchecked = []
         fields = self.indexes.fields
@@ -100,7 +105,7 @@ class Filler:
         return self.lacked
 
     async def _has_same_origin(self) -> bool:
-        """Return whether all keys that come from upgrades surely come from those of this node."""
+        """Return whether it is certain that all keys which came from upgrades came from this node's upgrade code."""
         origin, code = self.indexes.origin, fingerprint(self.indexes.upgrades, self.indexes.version_index)
         if not origin or code is None:
             return False
@@ -125,7 +130,14 @@ class Filler:
         self.problem = problem
 
     async def _pass(self, unchecked: list[str]) -> bool:
-        """Go through the actors that lack an index or this mark once. Return whether any were filled."""
+        """Make one pass over the actors that are missing from an index, and give them their keys.
+
+        Args:
+            unchecked: the name of the version index, to also check the actors outside it; or an empty list.
+
+        Returns:
+            Whether this node, or apparently another node, has made progress.
+        """
         for field in self.lacked:
             if field not in self._filling:
                 self._filling[field] = None
@@ -154,7 +166,11 @@ class Filler:
         return cast(ActorPage, (await self._records.read([question]))[0])
 
     async def _fill(self, saved: SavedActor) -> tuple[str, bool]:
-        """Give an actor its keys. Return why it still lacks some, and whether those that it has are right."""
+        """Compute and commit the index keys of one saved actor.
+
+        Returns:
+            Why the actor still lacks some keys, or ""; and whether the keys that it has now are correct.
+        """
         indexes, record = self.indexes, committed_state(saved.state) or b""
         held = {key.name: key.key for key in saved.index_keys if not key.is_reserved}
         if indexes.lasting(record) == record:
@@ -184,7 +200,7 @@ class Filler:
         return True
 
     def _keys(self, actor: AddressableReference, record: bytes) -> tuple[dict[str, bytes | None], str]:
-        """Return the keys that a record has by index, and why it lacks others."""
+        """Compute the keys of a saved state. Return them by index name, and why some are missing, or ""."""
         indexes, keys, problem = self.indexes, dict[str, bytes | None](), ""
         if indexes.origin:
             keys[indexes.origin] = self._code or b"unknown"
@@ -204,7 +220,7 @@ class Filler:
         return keys, problem
 
     async def duplicates(self, field: Field) -> list[tuple[AddressableReference, AddressableReference]]:
-        """Return the first pairs of actors that share a value. It reads the whole index. Raises OrbitError."""
+        """Return up to 100 pairs of actors that share a field's value, by scanning its index. Raises OrbitError."""
         pairs: list[tuple[AddressableReference, AddressableReference]] = []
         last: Sequence[SavedActor] = ()
         while True:
@@ -221,7 +237,12 @@ class Filler:
 
 
 class ActorKeys:
-    """The index keys of one activation. record: the state that it has claimed, if any."""
+    """Computes the index keys that the commits of one active actor carry.
+
+    Args:
+        filler: the filler of the actor's type.
+        record: the saved state with which the activation has begun, if any.
+    """
 
     __slots__ = ("_indexes", "_known", "_record", "_saved", "filler")
 
@@ -233,12 +254,18 @@ class ActorKeys:
         self._known: tuple[bytes | None, Sequence[IndexKey]] = None, ()
 
     def note(self, state: object, written: bytes) -> None:
-        """Compute the keys of a state while it is an object. Raises BadState if a value has none."""
+        """Compute and cache a state's keys from its object, so that its saved form `written` need not be parsed.
+
+        Raises BadState if an indexed value has no key.
+        """
         fields = self._indexes.fields
         self._known = written, [IndexKey(field.index, shortened(field.key_in(state))) for field in fields]
 
     def of(self, written: bytes) -> Sequence[IndexKey]:
-        """Return the keys for a change to this state. Only a value that the change takes is checked for uniqueness."""
+        """Return the index keys for a commit of the saved state `written`.
+
+        The store is asked to check uniqueness only for the values that this commit changes.
+        """
         keys = self._plain(written)
         if not self._indexes.has_unique:
             return self.with_version_index(keys)
@@ -251,10 +278,10 @@ class ActorKeys:
         return self.with_version_index(keys)
 
     def with_version_index(self, keys: Sequence[IndexKey]) -> Sequence[IndexKey]:
-        """Return the keys of a change with the mark.
+        """Return a commit's index keys together with those that say that the actor needs no upgrade.
 
-        Until this node has checked the actors without it, a unique value takes a unique key there, too. The store
-        refuses that while there are such actors.
+        Until this node has checked the actors outside the version index, a commit that takes a unique value also takes
+        a unique key in the version index. The store refuses that key while there are such actors.
         """
         if not (version_index := self._indexes.version_index) or not keys:
             return keys
@@ -273,10 +300,10 @@ class ActorKeys:
         return self._known[1]
 
     def accept(self, written: bytes | None) -> None:
-        """Note the state of a change on which the next one builds."""
+        """Record the saved state of an accepted change, with which the next change's unique values are compared."""
         self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
 
     def note_refusal(self) -> None:
-        """Note that a change was rolled back, perhaps because a unique index is not ready."""
+        """Wake the filler after a change was rolled back, since an incomplete unique index may be the reason."""
         if self._indexes.has_unique:
             self.filler.wake()

@@ -1,4 +1,7 @@
-"""A digest of all that some functions compute with. It only spares a check: where it is unknown, the check runs."""
+"""Hashes upgrade functions with all that they use, so that a node can tell that its upgrades have not changed.
+
+A fingerprint only saves a check of index keys: where there is no fingerprint, the check runs.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,10 @@ from orbit_lite.fast import IS_KNOWN_PYTHON
 
 
 def fingerprint(*things: object) -> bytes | None:
-    """Return the digest; None if a function can reach more than plain data and other such functions, like a clock."""
+    """Return a hash of plain data and of functions, with their bytecode and all values that they refer to.
+
+    Return None if a function can reach anything else, such as a clock, or if this version of Python is unknown.
+    """
     try:
         return hashlib.sha256(f"{sys.version}{_text(things)}".encode()).digest()[:12] if IS_KNOWN_PYTHON else None
     except (ValueError, RecursionError):

@@ -1,4 +1,4 @@
-"""Indexes on the states of actors, and the queries that find actors by them."""
+"""The queries of `find`, which look up saved actors by the fields of their states."""
 
 from orbit_lite import _lazy
 

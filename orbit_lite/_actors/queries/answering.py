@@ -39,15 +39,15 @@ Reader = Callable[[Records, Any], Awaitable[Any]]
 
 
 class Queries:
-    """The queries and indexes of one actor system.
+    """Answers the queries of one actor system, and runs the tasks that fill its indexes.
 
     Args:
-        records: None if the node keeps none.
-        hosted: the fields of each type that this node hosts; None for one without a state. It may grow.
-        readers: answer the kinds of requests that features have added.
+        records: the store of saved actors, or None if the node has none.
+        hosted: the indexes of each type that this node hosts; None for a type without a state. It may grow.
+        readers: the functions that answer further kinds of requests, by the request's class.
 
     Attributes:
-        forward: has a node that hosts the type answer a request, within so many seconds.
+        forward: sends a request to a node that hosts the type, with a timeout in seconds, and returns the answer.
     """
 
     def __init__(
@@ -64,12 +64,12 @@ class Queries:
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def start(self) -> None:
-        """Begin to fill indexes."""
+        """Start the background tasks that add saved actors to incomplete indexes."""
         self._loop = asyncio.get_running_loop()
         self._start_fillers()
 
     def note_new_type(self) -> None:
-        """Note that `hosted` has grown, from any thread."""
+        """Start filling the indexes of newly registered actor types. Any thread may call this."""
         if self._loop is not None and not self._loop.is_closed():
             self._loop.call_soon_threadsafe(self._start_fillers)
 
@@ -94,24 +94,32 @@ class Queries:
             filler.wake()
 
     def keys_of(self, name: str, record: bytes | None) -> ActorKeys | None:
-        """Return the index keys for an activation that has claimed this state; None if its type has no indexes."""
+        """Return the object that computes the index keys of a newly activated actor; None if its type has no indexes.
+
+        Args:
+            name: the actor's type.
+            record: the saved state with which the activation begins, if any.
+        """
         filler = self._filler(name)
         return ActorKeys(filler, record) if filler and filler.indexes.fields else None
 
     async def close(self) -> None:
-        """Stop filling."""
+        """Stop the background tasks that fill indexes."""
         self._loop = None
         if self._tasks.running:
             await self._tasks.cancel()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield which indexes were ready at the last look."""
+        """Yield a metric for each index that says whether the index was complete at the last check."""
         for name, filler in self._fillers.items():
             for field in filler.indexes.fields:
                 yield Sample("orbit_index_ready", int(field not in filler.lacked), {"type": name, "field": field.name})
 
     async def answer(self, request: Asked, timeout: float) -> Any:
-        """See `Finder`."""
+        """Answer a query, or another request about the saved actors of a type. Raises OrbitError.
+
+        A query for a type that this node does not host is forwarded to a node that does.
+        """
         if not isinstance(request, Search | ListIndexes):
             if self._records is None:
                 raise AddressableNotFound(quote(request.actor_type))
@@ -182,7 +190,7 @@ async def _status(filler: Filler, request: ListIndexes) -> Sequence[IndexStatus]
 
 
 def _as_json(indexes: Indexes, saved: SavedActor) -> Match:
-    """Return a state with the fields of today's class, or as it was saved if it does not load."""
+    """Return a matching actor with its state as JSON: in the form of today's class, or as saved if it does not load."""
     states = indexes.states
     record = saved.state
     problem = ""

@@ -1,7 +1,8 @@
-"""What links the pages of a query: its cursor, and the order that a node remembers where no index has it.
+"""Lets a query continue on its next page: by a cursor, and by a cached order if no index has the query's order.
 
-A cursor is a JSON array in base64. The digest of its conditions and the id of its `Sorted` stand before that, written
-in JSON's four white spaces, so nodes of 0.2.0 take the same cursors. Theirs have neither.
+A cursor is a JSON array in base64. Before the array stand a digest of the query's conditions and the id of its cached
+order. Both are encoded in JSON's four whitespace characters, so that nodes of release 0.2.0 accept the same cursors.
+The cursors of that release have neither.
 """
 
 from __future__ import annotations
@@ -18,31 +19,38 @@ from typing import Any, Final, TypeAlias
 Position: TypeAlias = tuple[bytes, str]
 
 _SPACES: Final = " \t\n\r"
-#: Bytes of all remembered orders together, and what a position costs besides its own.
+#: The most bytes for all cached orders together, and a position's overhead in bytes.
 _MEMORY, _PER_POSITION = 64 << 20, 150
-#: Seconds for which an order waits for its next page.
+#: Seconds for which an order is cached for its next page.
 _KEPT = 60.0
 
 
 def as_spaces(data: bytes) -> str:
-    """Return bytes as a text that JSON passes over."""
+    """Encode bytes as whitespace characters, two bits each, which a JSON parser skips."""
     return "".join([_SPACES[byte >> shift & 3] for byte in data for shift in (0, 2, 4, 6)])
 
 
 def write_cursor(spaces: str, parts: list[Any]) -> str:
-    """Return a cursor."""
+    """Encode a query's cursor: base64 of a whitespace prefix from `as_spaces`, followed by `parts` as JSON."""
     return urlsafe_b64encode((spaces + json.dumps(parts)).encode()).decode()
 
 
 def read_cursor(cursor: str) -> tuple[str, Any]:
-    """Return what `write_cursor` got. Raises ValueError."""
+    """Decode a query's cursor into its whitespace prefix and its JSON parts. Raises ValueError if it is malformed."""
     text = b64decode(cursor, b"-_", validate=True).decode()
     return text[: text.index("[")], json.loads(text)
 
 
 @dataclass(slots=True)
 class Sorted:
-    """The positions of all matches after `start`. end: the last one, if memory had no room for those behind it."""
+    """The order of a query's remaining matches, cached so that further pages need not scan again.
+
+    Attributes:
+        start: the position after which `positions` begin.
+        positions: the sort key and the actor of each match.
+        end: the last position that was kept, if the later ones did not fit into memory.
+        size: the estimated memory of `positions`, in bytes.
+    """
 
     start: Position
     positions: list[Position] = field(default_factory=list)
@@ -51,7 +59,7 @@ class Sorted:
     is_by_id: bool = False  # as in `ActorPage`
 
     def add(self, positions: list[Position], sort: Callable[[list[Position]], None]) -> None:
-        """Add positions before `end`, in any order."""
+        """Add positions that come before `end`, in any order. Past the memory limit, keep only the first half."""
         self.positions += positions
         self.size += sum([len(key) + len(actor) + _PER_POSITION for key, actor in positions])
         if self.size > _MEMORY and len(self.positions) > 1:
@@ -62,14 +70,14 @@ class Sorted:
 
 
 class Orders:
-    """The orders of the queries whose next page may come, by id. Without one, that page scans again."""
+    """A cache, by id, of the result orders of queries whose next page may be requested. A miss means a new scan."""
 
     def __init__(self) -> None:
         self._kept: dict[str, tuple[Sorted, asyncio.TimerHandle]] = {}
         self._size = 0
 
     def keep(self, id: str, order: Sorted) -> None:
-        """Remember an order for a while."""
+        """Cache a query's order for a minute, and evict the oldest orders if the cache is too large."""
         self.take(id)
         self._kept[id] = order, asyncio.get_running_loop().call_later(_KEPT, self.take, id, context=Context())
         self._size += order.size
@@ -77,7 +85,7 @@ class Orders:
             self.take(next(iter(self._kept)))
 
     def take(self, id: str) -> Sorted | None:
-        """Return an order, and forget it."""
+        """Remove a query's order from the cache and return it, or return None if it is not there."""
         if id not in self._kept:
             return None
         order, timer = self._kept.pop(id)

@@ -42,12 +42,13 @@ _OPTIONS = ("order_by", "limit", "after", "scan", "timeout")
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """Compares a field with a value, which has one of three forms.
+    """One condition of a query, which compares a field with a value. The value is given in one of three forms.
 
     Attributes:
-        key: its key, or for "startswith" the prefix of keys.
-        json: JSON text, as in an argument.
-        text: what a person has typed. The field's annotation decides whether it is text or JSON.
+        comparison: one of COMPARISONS.
+        key: the value as an index key; for "startswith", the prefix of such keys.
+        json: the value as JSON text, as in an argument.
+        text: the value as a person has typed it. The field's annotation decides whether it is text or JSON.
     """
 
     field: str
@@ -59,14 +60,17 @@ class Condition:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """A request about the saved actors of one type. A feature may add a kind; see `Queries`."""
+    """The base class of requests about the saved actors of one type. Features may add kinds; see `Queries`."""
 
     actor_type: str
 
 
 @dataclass(frozen=True, slots=True)
 class Search(Asked):
-    """Asks for the next page of a query, as `Found`; see schema/orbit/lite/queries.proto for the fields."""
+    """A request for the next page of a query, which a node answers with `Found`.
+
+    schema/orbit/lite/queries.proto describes the fields.
+    """
 
     conditions: Sequence[Condition] = ()
     order_by: str = ""
@@ -79,7 +83,12 @@ class Search(Asked):
 
 
 class Match(NamedTuple):
-    """An actor that matches. state: JSON, or the record if the search asks for that. problem: why it does not load."""
+    """An actor that matches a query.
+
+    Attributes:
+        state: the actor's state as JSON, or its saved record if the search has `as_saved`.
+        problem: why the state does not load, or "".
+    """
 
     actor: AddressableReference
     state: bytes
@@ -88,7 +97,12 @@ class Match(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """One page of a query. It may be empty although more follows. cursor: where the next begins; empty: none does."""
+    """One page of a query's results. A page may be empty although more pages follow.
+
+    Attributes:
+        count: the number of matches on this page, also if the query only counts.
+        cursor: where the next page begins, or "" on the last page.
+    """
 
     matches: Sequence[Match] = ()
     count: int = 0
@@ -97,7 +111,7 @@ class Found:
 
 @dataclass(frozen=True, slots=True)
 class ListIndexes(Asked):
-    """Asks for the `IndexStatus` of each index of a type."""
+    """A request for the `IndexStatus` of each index of an actor type."""
 
     with_duplicates: bool = False
 
@@ -107,8 +121,8 @@ class IndexStatus:
     """The state of the index of one field.
 
     Attributes:
-        is_ready: every saved actor of the type is in it.
-        problem: why filling it has stopped; empty if it has not.
+        is_ready: whether every saved actor of the type is in the index.
+        problem: why filling the index has stopped; empty if it has not.
         duplicates: if asked for, up to 100 pairs of actors that share the value of a unique field.
     """
 
@@ -120,15 +134,19 @@ class IndexStatus:
 
 
 class Finder(Protocol):
-    """Answers queries: a node, or a client that asks one."""
+    """Anything that can answer queries: a node, or a client that asks a node."""
 
     async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
-        """Return the answer that the question's class names. timeout: None = the default. Raises OrbitError."""
+        """Answer a request about saved actors, such as a `Search` with a `Found`. Raises OrbitError.
+
+        Args:
+            timeout: seconds to wait, or None for the default.
+        """
         ...
 
 
 def key_for(field: Field, comparison: str, value: object) -> bytes:
-    """Return the `Condition.key` for a value. Raises InvalidQuery."""
+    """Encode the value of a query's condition as an index key, or as a prefix for "startswith". Raises InvalidQuery."""
     try:
         return field.keys.prefix(value) if comparison == "startswith" else field.keys.encode(value)
     except Misfit as error:
@@ -136,7 +154,7 @@ def key_for(field: Field, comparison: str, value: object) -> bytes:
 
 
 async def pages_of(search: Search, ask: Callable[[Search], Awaitable[Found]]) -> AsyncIterator[Found]:
-    """Yield the pages of a search up to its limit."""
+    """Yield the pages of a search, each fetched with `ask`, until the last page or the search's limit."""
     while True:
         yield (page := await ask(search))
         left = None if search.limit is None else search.limit - page.count
@@ -201,13 +219,16 @@ class Query(Generic[_State]):  # noqa: PLW1641  # `dataclass` adds the hash
         return self._with(order_by=field, is_descending=bool(descending))
 
     def limit(self, count: int | None) -> Self:
-        """Stop after this many actors; None = never."""
+        """Return a query that stops after this many actors. None means no limit."""
         if count is not None and (type(count) is not int or not 0 <= count < 1 << 63):
             raise InvalidQuery(f"the limit must be a whole number from 0, not {quote(repr(count))}")
         return self._with(limit=count)
 
     def after(self, cursor: str | None) -> Self:
-        """Continue behind the `Results.cursor` of the same query, from any node or client; None = from the start."""
+        """Return a query that continues after the `Results.cursor` of an earlier page. None begins at the start.
+
+        The cursor must come from the same query, but may come from any node or client.
+        """
         if cursor is not None and (type(cursor) is not str or not cursor.isascii()):
             raise InvalidQuery("after takes the `cursor` of earlier results")
         return self._with(after=cursor or "")
@@ -217,7 +238,7 @@ class Query(Generic[_State]):  # noqa: PLW1641  # `dataclass` adds the hash
         return self._with(may_scan=True)
 
     def timeout(self, seconds: Duration | None) -> Self:
-        """Limit the time for each page; None = the default of node or client."""
+        """Return a query with a time limit for each page. None means the default of the node or client."""
         return replace(self, _timeout=limit_of(seconds))
 
     async def count(self) -> int:

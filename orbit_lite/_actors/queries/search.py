@@ -1,12 +1,13 @@
-"""Finds one page of a query in the records.
+"""Finds one page of a query's results, and picks the best index for it without any statistics.
 
-The conditions on a field are a range of its keys. Each range of an index is one way to walk through the candidates, and
-the store keeps no statistics, so all ways race: each reads a few actors, then more. A walk wins when it reaches its
-end, or when it runs in the result's order and has filled the page. So a query costs a small multiple of its best way.
+The conditions on a field are a range of its keys. Each range of an index is one way to *walk* through the candidates.
+The store keeps no statistics, so all walks *race*: each reads a few actors, then more. A walk wins when it reaches its
+end, or when it runs in the result's order and has filled the page. So a query costs a small multiple of its best walk.
 A walk that is not in order has seen all matches when it wins, so the node remembers their order for further pages.
 
-Every read also asks for the actors that lack an index, and for those with a prepared state. If they are few, their
-records are examined, too. So the answer is complete as of the read, or there is none.
+Every read also asks for the actors that lack an index, and for the actors with a state that two-phase commit has
+prepared. If they are few, their records are examined, too. So the answer is complete as of the read, or the query
+fails.
 """
 
 from __future__ import annotations
@@ -50,13 +51,17 @@ _MOST_LACKING: Final = 250
 
 
 class InDoubt(TimeoutError):
-    """The result depends on a transaction from outside the cluster that has not ended."""
+    """Raised when a query's result depends on a transaction from outside the cluster that has not ended."""
 
     executed = Executed.NO
 
 
 class _Range(NamedTuple):
-    """The keys with start <= key < end, except those in `without`. is_point: only `start` is meant."""
+    """The keys of one field that meet a query's conditions: start <= key < end, except the keys in `without`.
+
+    Attributes:
+        is_point: whether the condition is an equality, so that only the key `start` is meant.
+    """
 
     field: Field
     start: bytes
@@ -70,16 +75,16 @@ class _Range(NamedTuple):
 
 @dataclass(slots=True)
 class _Walk:
-    """One way through the candidates.
+    """The progress of one scan for a query's matches, through a range of one index or through all actors.
 
     Attributes:
-        range: the part of an index that it reads; None: all saved actors.
-        by: the field whose key gives an actor's position; None: the actor alone does.
-        after: where its next read begins.
-        settled: it has seen all positions up to this one.
+        range: the part of an index that it reads; None for all saved actors.
+        by: the field whose key gives an actor's position in the result; None if the actor's name alone does.
+        after: the position after which the next read begins.
+        settled: the position up to which the scan has seen all matches.
         hits: the first matches so far, in order.
-        has_dropped: there are more matches than `hits`.
-        order: collects the positions of all matches.
+        has_dropped: whether there are more matches than `hits` has room for.
+        order: collects the positions of all matches, for further pages.
     """
 
     range: _Range | None
@@ -100,7 +105,7 @@ _Result = tuple[_Walk, Sequence[SavedActor], Position | None]
 
 
 class PageSearch:
-    """The search for one page. Raises InvalidQuery."""
+    """Finds one page of a query's results. The constructor raises InvalidQuery if the query does not fit the type."""
 
     def __init__(self, records: Records, filler: Filler, orders: Orders, search: Search) -> None:
         self._filler = filler
@@ -121,16 +126,25 @@ class PageSearch:
             how = f"mark it as Annotated[…, Indexed], or ask for a scan of all saved actors of {search.actor_type}"
             raise InvalidQuery(f"{indexes.states.cls.__name__}.{plain.name} has no index: {how}")
         conditions = sorted([(part.field.name, part.start, part.end, part.without) for part in self._ranges])
-        #: Stands for the conditions, and once the query has a remembered order, also for that.
+        #: A digest of the conditions. Once the query has a cached order, `_id` also has a random part that names it.
         self._id = self._digest = as_spaces(sha256(repr(conditions).encode()).digest()[:5])
         self._by: Field | None
         self._from: Position | None
         self._by, self._from = self._read_cursor(search.after) if search.after else (self._order, None)
 
     async def run(self, deadline: float) -> tuple[Sequence[SavedActor], str]:
-        """Return the matches, and the cursor behind them; empty at the end. deadline: for a look behind the limit.
+        """Find the page's matches.
 
-        Raises IndexNotReady and InDoubt, after which another search may succeed, or any other OrbitError.
+        Args:
+            deadline: the loop's time until which it may check whether any match follows the query's limit.
+
+        Returns:
+            The matches, and the cursor for the next page, which is "" after the last page.
+
+        Raises:
+            IndexNotReady: an index is still being filled. A later search may succeed.
+            InDoubt: an outside transaction may change the result. A later search may succeed.
+            OrbitError: any other failure.
         """
         search = self._search
         if not self._wanted or any(part.start >= part.end for part in self._ranges):
@@ -182,7 +196,10 @@ class PageSearch:
         return walks
 
     def _is_stored_order(self, key: bytes) -> bool:
-        """Return whether the index has this key in the result's order. Long keys that begin alike are mixed up."""
+        """Return whether the index stores this key in the result's order.
+
+        An index shortens long keys, so long keys with the same beginning are not in order.
+        """
         return self._order is None or len(key) <= WHOLE
 
     # ------------------------------------------------------------ the race
@@ -218,7 +235,12 @@ class PageSearch:
             await asyncio.sleep(0)
 
     async def _read(self, walks: Sequence[_Walk], size: int) -> tuple[Sequence[ActorPage], Sequence[SavedActor]]:
-        """Return the next page of each walk, and the actors whose place the indexes do not tell."""
+        """Read the next `size` actors for each walk, in one read of the store.
+
+        Returns:
+            One page for each walk; and the actors that must be examined separately, because they lack an index or have
+            a prepared state.
+        """
         name, ranges = self._search.actor_type, [walk.range for walk in walks if walk.range is not None]
         questions = [self._question(walk, size) for walk in walks]
         if not ranges:
@@ -265,7 +287,7 @@ class PageSearch:
         return ScanIndex(name, part.field.index, start, end, last, size, is_reversed, with_records)
 
     def _needs_no_state(self, walk: _Walk) -> bool:
-        """Return whether everything that the walk reads matches, and comes in order."""
+        """Return whether a walk needs no states, because all index entries that it reads match and come in order."""
         return walk.is_in_order and all(
             part is walk.range and not part.without and (part.is_point or max(len(part.start), len(part.end)) <= WHOLE)
             for part in self._ranges
@@ -274,7 +296,7 @@ class PageSearch:
     # ------------------------------------------------------------ matches
 
     def _take(self, walk: _Walk, page: ActorPage, others: Sequence[SavedActor]) -> None:
-        """Add the matches of one read to a walk."""
+        """Add the matches in a page, and among the separately examined actors `others`, to a walk's hits."""
         is_exact = self._needs_no_state(walk)
         found = {position[1]: (position, saved) for position, saved in walk.hits}
         earlier, examined = {*found}, {actor_to_text(saved.actor) for saved in others}
@@ -302,7 +324,10 @@ class PageSearch:
         walk.has_dropped |= len(walk.hits) < len(hits)
 
     def _examine(self, walk: _Walk, saved: SavedActor) -> Position | None:
-        """Return the position of an actor by its record; None if it does not match."""
+        """Check an actor's saved state against the query. Return its position in the result, or None if it fails.
+
+        Raises InDoubt if the answer depends on an outside transaction.
+        """
         if (prepared := prepared_state(saved.state)) is not None:
             if self._match(saved, prepared.before) is None and self._match(saved, prepared.after) is None:
                 return None
@@ -314,7 +339,7 @@ class PageSearch:
         return key if self._order is not None else shortened(key), actor_to_text(saved.actor)
 
     def _match(self, saved: SavedActor, record: bytes) -> dict[str, bytes] | None:
-        """Return the keys of a state by field, or None if it does not match."""
+        """Return a saved state's keys by field name if the state meets all conditions, or else None."""
         try:
             found = self._indexes.keys_in(record, self._fields) if self._fields else []
         except BadState as error:
@@ -323,7 +348,7 @@ class PageSearch:
         return keys if all(part.has(keys[part.field.name]) for part in self._ranges) else None
 
     def _rank(self, position: Position) -> tuple[bytes, Any]:
-        """Return what sorts like the position does in the store."""
+        """Return a sort key that orders positions as the store orders its index entries."""
         return (position[0], key_of(position[1])) if self._is_by_id else position
 
     def _precedes(self, one: Position, other: Position) -> bool:
@@ -334,7 +359,7 @@ class PageSearch:
         positions.sort(key=self._rank, reverse=self._search.is_descending)
 
     def _settled(self, walk: _Walk) -> list[tuple[Position, SavedActor]]:
-        """Return the hits before which the walk cannot find more."""
+        """Return the hits of a walk that are final, because the walk cannot find any further match before them."""
         return [hit for hit in walk.hits if walk.settled is not None and not self._precedes(walk.settled, hit[0])]
 
     def _is_full(self, hits: Sequence[tuple[Position, SavedActor]]) -> bool:
@@ -354,7 +379,7 @@ class PageSearch:
         self._orders.keep(self._id, order)
 
     async def _recall(self) -> _Result | None:
-        """Return the page by a remembered order, if there is one. Only the order is old, not the states."""
+        """Return the next page from the query's cached order, or None if none is cached. The states are read anew."""
         if (start := self._from) is None or (order := self._orders.take(self._id)) is None:
             return None
         self._is_by_id = order.is_by_id
@@ -370,7 +395,7 @@ class PageSearch:
         return self._result(walk, self._settled(walk), has_more=has_more)
 
     def _kind(self, by: Field | None) -> list[Any]:
-        """Return what a cursor must share with its query."""
+        """Return the description of the query's order that a cursor saves, to detect a cursor of another query."""
         return [self._order is not None, self._search.is_descending, by and by.name, by and by.keys.shape]
 
     def _read_cursor(self, cursor: str) -> tuple[Field | None, Position]:
@@ -385,7 +410,7 @@ class PageSearch:
 
 
 def _ranges(indexes: Indexes, conditions: Sequence[Condition]) -> list[_Range]:
-    """Return one range for each field that has conditions."""
+    """Combine a query's conditions into one range of keys for each field. Raises InvalidQuery."""
     if len(conditions) > MOST_CONDITIONS:
         raise InvalidQuery(f"{len(conditions):,} conditions are past the limit of {MOST_CONDITIONS:,}")
     ranges: dict[str, _Range] = {}
@@ -408,7 +433,7 @@ def _ranges(indexes: Indexes, conditions: Sequence[Condition]) -> list[_Range]:
 
 
 def _key_of(field: Field, condition: Condition) -> bytes:
-    """Return the key, or the prefix of keys, that a condition names in any of its forms."""
+    """Convert a condition's value, given as a key, as JSON or as text, to an index key or a prefix of keys."""
     is_prefix = condition.comparison == "startswith"
     try:
         if (key := condition.key) is not None:
@@ -432,7 +457,7 @@ def _key_of(field: Field, condition: Condition) -> bytes:
 
 
 def _prefix_from_json(field: Field, value: Any) -> Any:
-    """Return the start of a text, of bytes or of a tuple. Raises Misfit."""
+    """Convert the JSON value of a "startswith" condition to a text, to bytes or to a tuple. Raises Misfit."""
     if isinstance(value, list):
         pairs = zip(item_hints(field.annotation, len(value)) or (), value, strict=False)
         items = [conversion_of(hint).load(item, Run(ARGUMENT)) for hint, item in pairs]

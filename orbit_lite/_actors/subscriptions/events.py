@@ -1,12 +1,13 @@
-"""An actor's events as rows, and the cursors that name them.
+"""Stores an actor's published events as rows, and defines the cursors with which a subscriber resumes.
 
 A cursor is "17-a1b2c3d4e5f6": the number of an event and a random tag. Numbers repeat after a deletion or a restore,
-and tags do not. Each row also has the cursor of the event before it, so a reader notices every gap. The tag
-ends with the event's stamp, if it has one, which so reaches subscribers through the nodes of every release.
+but tags do not. Each row also has the cursor of the event before it, so a reader notices every gap. If the event has a
+*stamp*, which describes the class that wrote it, the tag ends with the stamp. So the stamp reaches subscribers through
+the nodes of every release.
 
     key       the event's number, from 1
     row       `1 PREVIOUS CURSOR JSON`
-    header    `1 DROPPED CURSOR`: how many events were dropped, and the cursor of the newest one
+    header    `1 DROPPED CURSOR`: how many events were dropped, and the cursor of the newest event
 
 The leading 1 is the version of this format.
 """
@@ -26,7 +27,7 @@ from orbit_lite.model._rows import SpaceChange
 
 __all__ = ["CURSOR", "EVENTS", "NOW", "START", "Event", "Head", "check_cursor", "key_after", "number_of"]
 
-#: The space. No collection has such a name.
+#: The name of the space of rows that holds the events. No collection can have such a name.
 EVENTS: Final = "published events"
 #: The cursor before an actor's first event, and what subscribers say for the cursor of the newest one.
 START: Final = "0"
@@ -34,14 +35,20 @@ NOW: Final = "now"
 
 _LONGEST_TAG = 32
 CURSOR = re.compile(rf"0|[1-9][0-9]{{0,17}}-[0-9a-zA-Z_-]{{1,{_LONGEST_TAG}}}")
-#: Old events are dropped in batches of this share of the retention.
+#: Old events are dropped in batches: the number of kept events, divided by this.
 _BATCHES = 16
 #: Begins each stored event, and the header of their space.
 _VERSION = 1
 
 
 class Event(NamedTuple):
-    """One row. previous: the cursor of the event before it. text: its JSON."""
+    """One saved event of an actor.
+
+    Attributes:
+        previous: the cursor of the event before this one.
+        cursor: this event's cursor.
+        text: the event's value, as JSON.
+    """
 
     previous: str
     cursor: str
@@ -49,32 +56,46 @@ class Event(NamedTuple):
 
     @classmethod
     def of(cls, row: bytes | None) -> Event:
-        """Read a row. Raises ClusterError."""
+        """Parse an event from its saved row. Raises ClusterError if a newer release has saved it."""
         return cls(*_fields(row or b"", 3))
 
 
 class Head(NamedTuple):
-    """The header. dropped: how many events are no longer kept. cursor: that of the newest event."""
+    """The header of an actor's saved events, which says where they begin and end.
+
+    Attributes:
+        dropped: how many of the oldest events are no longer kept.
+        cursor: the cursor of the newest event.
+    """
 
     dropped: int = 0
     cursor: str = START
 
     @classmethod
     def of(cls, header: bytes | None) -> Head:
-        """Read a header. Raises ClusterError."""
+        """Parse the saved header of an actor's events. Raises ClusterError if a newer release has saved it."""
         if not header:
             return cls()
         dropped, cursor = _fields(header, 2)
         return cls(int(dropped), cursor)
 
     def append(self, text: str, tag: str, keep: int) -> SpaceChange:
-        """Return the change that adds an event, and keeps at least the newest `keep`. Raises InvocationFailed."""
+        """Return the change of rows that adds an event, and drops old events in batches.
+
+        Args:
+            text: the event, as JSON.
+            tag: the part of the event's cursor after its number.
+            keep: how many of the newest events are kept at least.
+
+        Raises:
+            InvocationFailed: the event is too large.
+        """
         if (size := len(data := text.encode())) > LARGEST_EVENT:
             raise InvocationFailed.because(f"{size:,} bytes in an event are past the limit of {LARGEST_EVENT:,}")
         number, batch = number_of(self.cursor) + 1, max(1, keep // _BATCHES)
         cursor, dropped = f"{number}-{tag}", max(self.dropped, (number - keep) // batch * batch)
         row = f"{_VERSION} {self.cursor} {cursor} ".encode() + data
-        floor = key_after(dropped) if dropped > self.dropped or number == 1 else b""  # with one, nobody counts rows
+        floor = key_after(dropped) if dropped > self.dropped or number == 1 else b""  # a floor turns off the row count
         return SpaceChange({key_after(number - 1): row}, floor=floor, header=f"{_VERSION} {dropped} {cursor}".encode())
 
 
@@ -86,7 +107,14 @@ def _fields(data: bytes, count: int) -> list[str]:
 
 
 def stamped(text: str, random: str, stamp: str) -> tuple[str, str]:
-    """Return an event's text and tag. A stamp that is too long for the tag hides in the text. random: 12 hex digits."""
+    """Attach a stamp, which describes the event's class, to an event. Return the event's text and its cursor's tag.
+
+    The stamp goes at the end of the tag, or is hidden in the text if it is too long for the tag.
+
+    Args:
+        text: the event, as JSON.
+        random: 12 random hex digits for the tag.
+    """
     if stamp in ("", BLANK):
         return text, random
     tag = cut(f"{b64encode(bytes.fromhex(random), b'ab').decode()}-{stamp}", _LONGEST_TAG)
@@ -94,22 +122,22 @@ def stamped(text: str, random: str, stamp: str) -> tuple[str, str]:
 
 
 def stamp_in(cursor: str, text: JsonText) -> str:
-    """Return the stamp of an event."""
+    """Return the stamp that describes an event's class, from the event's cursor or its text; see `stamped`."""
     return (cursor.endswith(BLANK) and hidden_stamp(text)) or "".join(cursor.split("-", 2)[2:]) or BLANK
 
 
 def key_after(number: int) -> bytes:
-    """Return the key of the event that follows the one with this number."""
+    """Return the row key of the event that follows the event with this number."""
     return (number + 1).to_bytes(8)
 
 
 def number_of(cursor: str) -> int:
-    """Return how many events a valid cursor has passed."""
+    """Return the number of the event that a valid cursor names, or 0 for the cursor before the first event."""
     return int(cursor.partition("-")[0])
 
 
 def check_cursor(after: object) -> str:
-    """Return what a subscriber has given as a cursor. Raises ParseError."""
+    """Return a subscriber's `after` argument if it is a cursor, "now" or empty. Otherwise raise ParseError."""
     if not isinstance(after, str) or not (after in ("", NOW) or CURSOR.fullmatch(after)):
         raise ParseError(f'after={quote(repr(after))}: must be a cursor that the actor has sent, or "now"')
     return after

@@ -1,8 +1,8 @@
-"""Gives the subscribers of one activation what it commits.
+"""Sends an active actor's events to its subscribers once they are committed, without ever delaying the actor.
 
-A feed exists from the activation's first subscriber on. It hears of each change when that leaves for the log, and sends
-its events when it is durable. Each subscriber has a bounded `Inbox`, so the actor never waits for one. A subscriber
-whose inbox has filled up subscribes again with its cursor, and reads the rest from the store.
+An activation gets a feed with its first subscriber. The feed hears of each change when the change is sent to the log,
+and sends the change's events when it is durable. Each subscriber has a bounded `Inbox`, so the actor never waits for a
+subscriber. A subscriber whose inbox has filled up subscribes again with its cursor, and reads the rest from the store.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ if TYPE_CHECKING:
 _PER_UPDATE: Final = 100
 
 
-#: Gives a subscriber the first of some updates without waiting, and returns how many. It never raises.
+#: Offers updates to a subscriber without waiting, and returns how many of the first it has taken. It never raises.
 Outlet: TypeAlias = Callable[[Sequence[Update]], int]
 
 
 class Batch(list[Update]):
-    """Updates as they have left an inbox."""
+    """A list of updates that were taken from an inbox together, with a reference to that inbox."""
 
     __slots__ = ("inbox",)
 
@@ -44,9 +44,12 @@ class Batch(list[Update]):
 
 
 class Inbox:
-    """The updates that wait for one subscriber. It ends by itself when it is full.
+    """A bounded queue of the updates that wait for one subscriber. It ends by itself when it is full.
 
-    outlet: gets new updates first while `take` waits, when the subscriber has all earlier ones. That saves a wake-up.
+    Attributes:
+        has_ended: whether it accepts no more updates.
+        outlet: if set, a function that is offered new updates directly while `take` waits, since the subscriber then
+            has all earlier updates. That saves waking a task.
     """
 
     __slots__ = ("_error", "_loop", "_size", "_updates", "_waiter", "has_ended", "outlet")
@@ -61,7 +64,7 @@ class Inbox:
         self._waiter: asyncio.Future[None] | None = None
 
     def put(self, updates: Sequence[Update]) -> None:
-        """Add at least one update. A value replaces the one before it."""
+        """Queue one or more updates for the subscriber. A watched method's new result replaces any that still waits."""
         if self.has_ended:
             return
         if FAST and self.outlet is not None and self._waiter is not None:
@@ -78,7 +81,7 @@ class Inbox:
         self._wake()
 
     def end(self, error: BaseException | None = None) -> None:
-        """Take no more updates. Without an error, the subscriber is to subscribe again."""
+        """Accept no more updates. `take` then raises `error`; without an error, the subscriber subscribes again."""
         if not self.has_ended:
             self.has_ended, self._error = True, error
             self._wake()
@@ -89,7 +92,10 @@ class Inbox:
             waiter.set_result(None)
 
     async def take(self) -> Sequence[Update]:
-        """Wait for updates, and return them. After the last one, raise the error of `end`, or return none."""
+        """Wait for updates, and return all that are queued.
+
+        Once the inbox has ended and is empty, raise the error that `end` got, or else return an empty list.
+        """
         if not self._updates and not self.has_ended:
             self._waiter = self._loop.create_future()
             await self._waiter
@@ -101,7 +107,7 @@ class Inbox:
 
 
 def _copy_of(error: BaseException) -> BaseException:
-    """Return an equal error: subscribers share one, and each changes it on its way."""
+    """Return a copy of an exception, since several subscribers get the same error, and each modifies it."""
     copy = type(error).__new__(type(error), *error.args)
     copy.args, copy.__cause__ = error.args, error.__cause__
     vars(copy).update(vars(error))
@@ -109,9 +115,14 @@ def _copy_of(error: BaseException) -> BaseException:
 
 
 class Feed(Observer):
-    """The subscribers of an activation. commit: its last one, unless that is durable.
+    """Sends the committed events and the drafts of one activation of an actor to its subscribers.
 
-    lose: ends the activation, for a reason. on_change: called for each change, before it is durable, and at the end.
+    Args:
+        commit: the activation's last commit, or None if that is durable already.
+        lose: ends the activation; it gets the reason.
+
+    Attributes:
+        on_change: the functions to call for each change, before it is durable, and when the feed closes.
     """
 
     def __init__(
@@ -125,7 +136,7 @@ class Feed(Observer):
         self._records = records
         self._lose = lose
         self._subscribers: dict[Inbox, None] = {}
-        #: Those whose earlier commits are durable, and whether each takes drafts.
+        #: The subscribers for which all earlier commits are durable, and whether each takes drafts.
         self._inboxes: dict[Inbox, bool] = {}
         self._due: deque[tuple[asyncio.Future[None] | None, Callable[[], None]]] = deque()
         self._commit = commit
@@ -133,7 +144,7 @@ class Feed(Observer):
 
     @property
     def is_used(self) -> bool:
-        """Whether it has any subscriber."""
+        """Whether the activation has any subscriber, to its events or to a watched method."""
         return bool(self._subscribers or self.on_change)
 
     def head(self) -> Head:
@@ -143,7 +154,11 @@ class Feed(Observer):
     # ------------------------------------------------------------ what the actor does
 
     def note(self, change: Change, commit: asyncio.Future[None] | None, deleted_rows: Changes) -> None:
-        """Send a change's events once `commit` is done. See `Observer`."""
+        """Observe a change of the actor: notify watchers now, and send the change's events once `commit` is done.
+
+        Args:
+            deleted_rows: the row changes that a deletion of the actor has discarded. Their events are still sent.
+        """
         events, self._commit = change.spaces.get(EVENTS), commit
         is_deleted = change.state is None or (events is not None and events.is_cleared)
         if self._subscribers and (is_deleted or events is not None):
@@ -156,7 +171,11 @@ class Feed(Observer):
             listener()
 
     def _send(self, cursor: str, events: SpaceChange | None, *, is_last: bool = False) -> None:
-        """Send the events that follow the cursor. is_last: their history ends with them."""
+        """Add the events that follow a cursor to the next batch for the subscribers.
+
+        Args:
+            is_last: whether the actor is deleted after these events, which ends the subscriptions.
+        """
         for row in () if events is None else events.rows.values():
             event = Event.of(row)
             if event.previous == cursor:
@@ -174,14 +193,14 @@ class Feed(Observer):
                 inbox.put(batch)
 
     def draft(self, text: str) -> None:
-        """Send a draft now."""
+        """Send a draft, an unsaved value, at once to the subscribers that have asked for drafts."""
         updates = [Update(Kind.DRAFT, text=text)]
         for inbox, with_drafts in self._inboxes.items():
             if with_drafts:
                 inbox.put(updates)
 
     def _after(self, commit: asyncio.Future[None] | None, action: Callable[[], None]) -> None:
-        """Do something when a commit is durable, and after all that was asked for earlier."""
+        """Call `action` once a commit is durable, and after all actions that were queued earlier."""
         self._due.append((commit, action))
         if commit is None or commit.done():
             self._flush()
@@ -202,7 +221,7 @@ class Feed(Observer):
             inbox.end(error)
 
     def close(self) -> None:
-        """Send the subscribers to the actor's next activation."""
+        """End all subscriptions to this activation with a retryable error, so that they move to the next activation."""
         self.is_closed = True
         self._due.clear()
         self._send_batch()
@@ -212,13 +231,16 @@ class Feed(Observer):
             listener()
 
     def refusal(self) -> OrbitError:
-        """Return the error that tells a subscriber of the activation's end."""
+        """Return the retryable error that tells a subscriber that the actor's activation has ended."""
         return CommitRefused(f"{quote(str(self._activation.actor))} is activated anew")
 
     # ------------------------------------------------------------ subscribers
 
     async def events(self, topic: Topic, inbox: Inbox) -> AsyncGenerator[Sequence[Update], None]:
-        """Yield BEGIN, the saved events, and then the new ones. Raises OrbitError."""
+        """Yield batches of updates for one subscriber: BEGIN, the saved events after its cursor, and then new events.
+
+        Raises OrbitError, such as CursorExpired.
+        """
         head = self.head()
         cursor = head.cursor if topic.after == NOW or (not topic.after and head.cursor == START) else topic.after
 
@@ -246,7 +268,7 @@ class Feed(Observer):
             self._inboxes.pop(inbox, None)
 
     async def _read(self, cursor: str, head: Head) -> list[Update]:
-        """Return a page of the saved events after a cursor, up to the head. No cursor: from the oldest."""
+        """Read one page of the saved events after a cursor, up to `head`. An empty cursor begins at the oldest."""
         if cursor == head.cursor:
             return []
         number, last = number_of(cursor or START), number_of(head.cursor)

@@ -18,12 +18,12 @@ from orbit_lite.model._limits import LARGEST_EVENT, LARGEST_IN_FLIGHT
 
 
 def publish(turns: Turns, event: object, form: Form | None, keep: int) -> None:
-    """Add an event to the running turn. Raises OrbitError.
+    """Publish an event, which is saved and sent to subscribers when the running turn commits. Raises OrbitError.
 
     Args:
-        turns: those of the actor.
-        event: as the actor gives it.
-        form: that of the actor's events; None: they are JSON values.
+        turns: the turns of the publishing actor.
+        event: the value to publish.
+        form: converts the actor's events to JSON; None if they are JSON values already.
         keep: how many of its newest events the actor keeps at least.
     """
     if not turns.admit() or not turns.commits.is_alive:
@@ -63,7 +63,7 @@ def draft(turns: Turns, value: object) -> None:
 
 
 def open_feed(turns: Turns) -> Feed:
-    """Return the feed of an activation, for a subscriber. The first one creates it."""
+    """Return the feed that sends an active actor's updates to its subscribers, and create it on first use."""
     commits = turns.commits
     if not isinstance(commits.observer, Feed):
         commits.observer = Feed(turns.activation, turns.records, commits.last, commits.lose)

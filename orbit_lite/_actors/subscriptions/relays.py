@@ -1,7 +1,7 @@
-"""Brings the updates of another node to subscribers here.
+"""Relays updates from an actor on another node to the subscribers here, over as few streams as possible.
 
 A task reads each stream at once, so a slow subscriber never blocks a shared connection. Each subscriber opens its own
-stream. When two streams of one actor's events have come to the same cursor, all that follows is the same, so one of
+stream. When two streams of one actor's events have reached the same cursor, all that follows is the same, so one of
 them takes over the subscribers of the other.
 """
 
@@ -19,7 +19,11 @@ from orbit_lite.model._updates import Topic, Update
 
 
 class _Stream:
-    """cursor: that of its last update; empty after a draft."""
+    """One stream of updates from another node, with the inboxes of the subscribers that share it.
+
+    Attributes:
+        cursor: the cursor of the stream's last update; empty after a draft.
+    """
 
     __slots__ = ("cursor", "inboxes", "task")
 
@@ -31,15 +35,19 @@ class _Stream:
 
 
 class Relays:
-    """The streams of one event loop of a node or client."""
+    """Reads the subscription streams from other nodes for one event loop, and merges streams that have become equal."""
 
     def __init__(self) -> None:
         self._streams: dict[Inbox, _Stream] = {}
-        #: By actor, and whether it has drafts: the stream that takes over others.
+        #: By actor, and by whether drafts are included: the stream that takes over the subscribers of equal streams.
         self._shared: dict[tuple[AddressableReference, bool], _Stream] = {}
 
     async def relay(self, topic: Topic, source: AsyncGenerator[Update, None], inbox: Inbox) -> Attempt:
-        """Yield what another node sends for a topic."""
+        """Read the updates of a topic from `source`, a stream from another node, and yield them in batches.
+
+        Args:
+            inbox: buffers the updates for this subscriber.
+        """
         stream = self._streams[inbox] = _Stream(inbox)
         stream.task = create_task(self._read(stream, topic, source), name="read a subscription")
         try:

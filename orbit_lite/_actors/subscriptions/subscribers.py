@@ -1,7 +1,7 @@
-"""The subscribers of one node: each is attached to the feed of its actor here, or relayed to the actor's node.
+"""Serves the subscribers of one node: attaches each to its actor's feed here, or relays it from the actor's node.
 
-A subscriber is not in the mailbox. It activates its actor and keeps it from going idle, and nothing waits for it. The
-subscribers of one read-only method share its runs.
+A subscriber is not in the mailbox. It activates its actor and keeps it from going idle, but nothing waits for a
+subscriber. The subscribers that watch the same read-only method share each run of that method.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from orbit_lite.model import AddressableReference, Json, JsonText
 from orbit_lite.model._updates import Kind, Topic, Update
 from orbit_lite.model.messages import EVENTS_METHOD
 
-#: Runs of watched methods take at most one in so many places of a mailbox. The others wait outside.
+#: Runs of watched methods take at most 1/_SHARE of the places in a mailbox. Further runs wait outside.
 _SHARE = 16
 
 
@@ -43,10 +43,10 @@ _NewCall = Callable[[Cell | None, AddressableReference, str, JsonText | tuple[Js
 
 
 class Subscribers:
-    """The subscribers that have reached one actor system.
+    """Serves the subscriptions that reach one actor system, for local and for remote actors.
 
     Args:
-        shared: what the system's cells share.
+        shared: the settings and services that all actors of the system share.
         locator: finds actors.
         invoker: reaches other nodes.
         new_call: creates the calls that find an actor, or run a watched method.
@@ -81,10 +81,13 @@ class Subscribers:
         return sum(self._inboxes.values())
 
     async def subscribe(self, topic: Topic, *, forwards: int = 0, caller: Hashable = None) -> Attempt:
-        """Make one attempt of a subscription, and try until the actor's time limit to begin it. Raises OrbitError.
+        """Connect a subscriber to an actor, and yield batches of updates until that connection ends.
 
-        forwards: how often nodes have forwarded it; then the first of them retries. caller: the identity that the
-        running code serves, which a watched method may ask for.
+        Failures before the first update are retried until the actor's time limit. Raises OrbitError.
+
+        Args:
+            forwards: how often nodes have forwarded this subscription. If they have, only the first node retries.
+            caller: the identity of the subscriber, which a watched method may ask for.
         """
         home = self._home_loop()
         if home is not None and home.is_elsewhere():
@@ -145,7 +148,7 @@ class Subscribers:
         return self._watch(place, feed, topic, inbox, caller) if topic.method else feed.events(topic, inbox)
 
     def _check(self, topic: Topic) -> None:
-        """Raise InvocationFailed if the type is known here, and has no such topic."""
+        """Raise InvocationFailed if this node knows the actor's type, and the topic cannot be subscribed to."""
         actor_type = self._shared.find_type(topic.actor.addressable_type)
         if actor_type is None:
             return
@@ -180,9 +183,12 @@ class Subscribers:
 
 
 class _Watch:
-    """Runs a read-only method after each change of an activation, one run at a time, as an ordinary call.
+    """Runs a watched read-only method after each change of its actor, and sends new results to the subscribers.
 
-    inboxes: the last result that each subscriber has got, and the number of the first run that it may get.
+    The method runs as an ordinary call, one run at a time.
+
+    Attributes:
+        inboxes: for each subscriber, the last result that it has got, and the number of the first run that it may get.
     """
 
     def __init__(self, new_call: _NewCall, cell: Cell, feed: Feed, topic: Topic, context: Context) -> None:
@@ -196,7 +202,7 @@ class _Watch:
         self.task = create_task(self._run(), name=f"watch {topic.actor}", context=context)
 
     def add(self, inbox: Inbox) -> None:
-        """Add a subscriber. Its first value is from a run that begins now, so it has the subscriber's own changes."""
+        """Add a subscriber. Its first result comes from a new run, so that it includes the subscriber's own changes."""
         self.inboxes[inbox] = None, self._runs + 1
         self._is_due.set()
 
@@ -231,7 +237,7 @@ class _Watch:
                 inbox.end(ending)
 
     async def _evaluate(self) -> Update:
-        """Return the result with the cursor of the same turn, once both are durable."""
+        """Run the watched method, and return its result with the cursor of the same turn, once both are durable."""
         cell = self._cell
         topic = self._topic
 

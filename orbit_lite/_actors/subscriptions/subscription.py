@@ -1,7 +1,7 @@
-"""A subscription as its subscriber has it: one sequence of updates, whatever happens to the actor and the nodes.
+"""Gives a subscriber one unbroken sequence of updates, even when the actor moves or nodes fail.
 
-Below it are attempts. Each reaches one activation, and ends with that, with a connection, or when an inbox is full. The
-next attempt asks for what follows the last cursor.
+A subscription is a series of *attempts*. Each attempt reaches one activation of the actor, and ends with that
+activation, with its connection, or when an inbox is full. The next attempt asks for what follows the last cursor.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ _Item = TypeVar("_Item")
 #: Yields updates in batches, at least one. It returns if the subscriber is to begin the next attempt at once.
 Attempt: TypeAlias = AsyncGenerator[Sequence[Update], None]
 
-#: Between attempts that bring nothing.
+#: The pauses between attempts that bring no update.
 PAUSES = Backoff(0.02, 1.0, growth=1.5, low=0.5, high=1.0)
 #: Seconds after which an attempt counts as a success, although it has brought nothing.
 _LASTING = 1.0
 
 
 def is_passing(error: OrbitError) -> bool:
-    """Return whether a subscription that has stood before should try again after this error."""
+    """Return whether an error is temporary, so that a subscription that has worked before should reconnect."""
     is_restart = isinstance(error, AddressableNotFound | NodeNotFound | StateUnknown)
     return error.retryable or is_restart or error.code is Status.CANCELLED
 
@@ -60,10 +60,15 @@ def is_passing(error: OrbitError) -> bool:
 async def follow(
     subscribe: Callable[[Topic], Attempt], topic: Topic, *, is_patient: bool, outlet: Outlet | None = None
 ) -> Attempt:
-    """Yield the updates of one attempt after another, without a gap or a repeat. Raises OrbitError.
+    """Yield batches of a topic's updates, and resubscribe after each interruption, without a gap or a repeat.
 
-    is_patient: go on even after an attempt that has not reached the actor in its time. outlet: may take updates
-    instead, while the caller waits for the next ones.
+    Args:
+        subscribe: opens one attempt, a single connection to the actor.
+        is_patient: whether to continue even after an attempt that has not reached the actor in its time.
+        outlet: a function that may take updates directly, instead of the caller that waits for the next batch.
+
+    Raises:
+        OrbitError: the subscription cannot begin or continue.
     """
     clock, cursor, value = asyncio.get_running_loop().time, topic.after, None
     has_begun, has_failed, failures = False, False, 0
@@ -113,7 +118,7 @@ def _cursor_after(updates: Sequence[Update], before: str) -> str:
 
 
 class _Reader:
-    """Reads one batch ahead in a task, so that a subscriber who gives up waiting loses nothing."""
+    """Reads a subscription one batch ahead in a task, so that a subscriber that cancels its wait loses no update."""
 
     def __init__(self, caller: ActorCaller, topic: Topic) -> None:
         self.updates: deque[Update] = deque()
@@ -136,7 +141,7 @@ class _Reader:
                 _wake(self._waiter)
 
     def _take(self, updates: Sequence[Update]) -> int:
-        """See Outlet."""
+        """Hand updates directly to the subscriber if it is waiting. Return how many were taken: all or none."""
         if (waiter := self._waiter) is None or waiter.done():
             return 0
         self.updates += updates
@@ -210,7 +215,7 @@ class Subscription(Generic[_Item]):
         return cast("_Item", value if self._topic.method else (update.cursor or None, value))
 
     def _take_begin(self, reader: _Reader) -> bool:
-        """Take the next update if it is BEGIN, and return whether it was."""
+        """Consume the next update if it is BEGIN, which only carries the first cursor. Return whether it was."""
         if is_begin := reader.updates[0].kind is Kind.BEGIN:
             self.cursor = reader.updates.popleft().cursor or None
         return is_begin
