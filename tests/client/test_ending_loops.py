@@ -23,7 +23,7 @@ from orbit_lite.services import GrpcHealthService, GrpcTransactionMessageSender,
 from orbit_proto.grpc.health.v1 import HealthCheckRequest, HealthStub
 from orbit_proto.orbit.transactions import TransactionMessageResponse, TransactionServiceBase
 
-pytestmark = [pytest.mark.pypy, pytest.mark.newest, pytest.mark.plain, pytest.mark.uvloop]
+pytestmark = pytest.mark.pypy
 
 PEM = Path(__file__).parents[1] / "rpc" / "localhost.pem"
 NODE = NodeId("n0")
@@ -152,6 +152,11 @@ def end_by_runner(work):
     return asyncio.run(work)
 
 
+def end_by_uvloop(work):
+    with asyncio.Runner(loop_factory=pytest.importorskip("uvloop").new_event_loop) as runner:
+        return runner.run(work)
+
+
 def end_by_close(work):
     """Close the loop without cancelling its tasks."""
     loop = asyncio.new_event_loop()
@@ -206,7 +211,7 @@ async def servers():
         yield SimpleNamespace(port=plain.port, tls_port=secure.port, url=f"http://127.0.0.1:{plain.port}")
 
 
-@pytest.fixture(params=[end_by_runner, end_by_close])
+@pytest.fixture(params=[end_by_runner, end_by_close, pytest.param(end_by_uvloop, marks=pytest.mark.slow)])
 def survives(request, caplog):
     async def check(make_client, at):
         turns = await asyncio.to_thread(end_loops_at_each_step, lambda: make_client(at), request.param)

@@ -101,15 +101,16 @@ class Dialer:
 
     async def _open(self, make: Callable[[], Connection]) -> Connection | SecureTransport:
         if not self.endpoint.tls:
-            return await self._connect_plain(make)
+            return await self._connect_or_drop(make)
         endpoint, tls = self.endpoint, self._credentials.tls
         host = self.server_hostname or endpoint.name or endpoint.host or tls.local_name
-        return await self._connect(partial(SecureTransport, tls, make, host=host, url=endpoint.url))
+        return await self._connect_or_drop(partial(SecureTransport, tls, make, host=host, url=endpoint.url))
 
-    async def _connect_plain(self, make: Callable[[], Connection]) -> Connection:
-        made: list[Connection] = []
+    async def _connect_or_drop(self, make: Callable[[], B]) -> B:
+        loop = asyncio.get_running_loop()
+        made: list[B] = []
 
-        def make_and_keep() -> Connection:
+        def make_and_keep() -> B:
             made.append(make())
             return made[-1]
 
@@ -117,7 +118,8 @@ class Dialer:
             return await self._connect(make_and_keep)
         except asyncio.CancelledError:
             # uvloop drops the transport of a cancelled dial without telling a protocol that has started.
-            if made and made[0] in self.connections and not isinstance(made[0].loop, asyncio.BaseEventLoop):
+            has_started = made and (isinstance(made[0], SecureTransport) or made[0] in self.connections)
+            if has_started and not isinstance(loop, asyncio.BaseEventLoop):
                 made[0].connection_lost(None)
             raise
 
