@@ -45,7 +45,7 @@ class ActorDefinition:
     cls: type
     methods: Mapping[str, Method]
     key: KeyKind | None = None
-    """The only kind of key that its actors have; None = any kind."""
+    """The only kind of key that its actors have. None allows any kind."""
     options: ActorOptions = field(default_factory=ActorOptions)
     activates: bool = False
     """The class has an `on_activate`."""
@@ -60,7 +60,7 @@ class ActorDefinition:
     upgrades: Sequence[Upgrade] = ()
     """Functions that migrate older states."""
     state: StateType | None = None
-    """How its state is kept; None: it has none, or is not registered."""
+    """How its state is saved. It is None if the type has no state, or is not registered."""
     make: Callable[[], Any] = object
     """Returns a new instance, once it is registered."""
 
@@ -108,7 +108,7 @@ class ActorDefinition:
         return self.options.get("mailbox_size", config.mailbox_size)
 
     def idle_timeout(self, config: ActorConfig) -> float | None:
-        """Return the seconds without calls after which an actor is deactivated; None = never."""
+        """Return the seconds without calls after which an actor is deactivated, or None if it never is."""
         return cast("float | None", self.options.get("idle_timeout", config.idle_timeout))  # `actor` has read it
 
     def invocation_timeout(self, config: ActorConfig) -> float:

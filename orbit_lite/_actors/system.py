@@ -1,4 +1,4 @@
-"""ActorSystem: the life cycle of one node's actors. Their calls are in `dispatch`.
+"""`ActorSystem`, which starts, deactivates and drains the actors of one node. Their calls are in `dispatch`.
 
 An actor ends when it is idle, when it belongs to another node, when an operator asks, or when the node drains.
 """

@@ -1,4 +1,4 @@
-"""Tells the lower layers how to treat *system methods*: the methods that workflows and queues add to actors.
+"""Tells the lower layers how to treat *system methods*: the methods that the library adds to actors for workflows.
 
 Such a method has a "$" in its name, which no method of a class has. A node must judge a call by that name alone, since
 it may forward the call without knowing the actor's class.

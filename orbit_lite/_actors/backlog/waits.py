@@ -215,7 +215,7 @@ class Waits:
 
     @property
     def busy_actor(self) -> AddressableReference | None:
-        """An actor for which a call waits here, or has had to wait on another node."""
+        """An actor for which one of the attempt's calls waits here, or has waited on another node; None if none."""
         calls = (call for call in self.calls if not call.is_over)
         return next((call.reference for call in calls if call.is_waiting or (call.away and self._extended)), None)
 

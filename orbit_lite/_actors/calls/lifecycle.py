@@ -312,7 +312,10 @@ class Lifecycle:
         await asyncio.shield(self._gone)
 
     def drop(self) -> None:
-        """End the actor as soon as no method runs, and skip or cancel `on_deactivate`: other nodes may run it now."""
+        """End the actor as soon as no method runs, because other nodes may run it now.
+
+        `on_deactivate` is skipped, or cancelled if it runs.
+        """
         self._fate = Fate.DROPPED
         self._close_observer()
         if self._mailbox.holder is not None:

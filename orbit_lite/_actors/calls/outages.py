@@ -78,7 +78,7 @@ def note_failure(database: Database | None, error: BaseException, began: float, 
 
 
 def is_answer(error: BaseException) -> bool:
-    """Return whether an error comes from the program's own code or data."""
+    """Return whether an error comes from the program's own code or data, and not from a failure of the cluster."""
     if isinstance(error, InvocationFailed):
         return error.executed is not Executed.NO
     if isinstance(error, UniqueViolation):

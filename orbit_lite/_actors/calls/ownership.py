@@ -64,7 +64,7 @@ class Ownership:
         return home
 
     def give_up(self, reference: AddressableReference, epoch: int) -> bool:
-        """Note that the actor has ended here. Return whether `release` must follow.
+        """Note that the actor has ended here, so that its epoch is never used again. Return whether to `release` it.
 
         Call it in the same step in which the actor ends, without an `await` in between.
         """

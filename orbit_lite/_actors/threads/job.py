@@ -61,7 +61,7 @@ class StepJobs:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a job of the step waits for a thread, and no other job of it works meanwhile."""
+        """Whether a job of the step waits for a thread, and none of the step's other jobs works meanwhile."""
         return all(job.is_queued or job.tasks for job in self.jobs) and any(job.is_queued for job in self.jobs)
 
     def update_limit(self, now: float) -> None:
@@ -209,7 +209,7 @@ class Job:
         return self._result
 
     def abandon(self) -> None:
-        """Note that nobody waits for the job any more: cancel its calls, and refuse further ones."""
+        """Give up a job for which nobody waits any more: cancel its actor calls, and refuse further calls."""
         if self.is_abandoned or self.done.done():
             return
         self.is_abandoned = True

@@ -87,14 +87,14 @@ class Coordinator:
         self.homes: dict[NodeId, int] = {}
         self._held: dict[AddressableReference, Held] = {}
         self._open_calls = 0
-        #: Why the attempt must not write to the log, although it may end as a read; empty: it may write.
+        #: Why the attempt must not write to the log, although it may end as a read. Empty if it may write.
         self.write_problem = ""
         #: The nested transactions with ids. A result is empty until its transaction has ended.
         self.nested: dict[str, NestedTransaction] = {}
 
     @property
     def actors(self) -> tuple[AddressableReference, ...]:
-        """The durable actors that take part, as far as known."""
+        """The durable actors that are known to take part in the attempt."""
         return tuple(self._held)
 
     @property
@@ -164,9 +164,12 @@ class Coordinator:
             self._held[change.actor] = held
 
     def begin_nested(self, transaction: str, begun: int) -> Outcome:
-        """Begin a nested transaction whose id has not committed. Return its outcome within this attempt.
+        """Begin a nested transaction whose id has not committed, and return its outcome within this attempt.
 
-        Raises TransactionAborted if the attempt cannot commit.
+        The outcome is "committed", with the result, if the nested transaction has already ended in this attempt.
+
+        Raises:
+            TransactionAborted: the attempt cannot commit.
         """
         known = self.nested.get(transaction)
         if known is not None and not known.result:

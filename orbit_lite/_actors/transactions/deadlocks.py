@@ -251,7 +251,10 @@ class DeadlockDetector:
         return None  # calls that a transaction's methods await belong to it, too
 
     async def follow(self, call_id: str, trail: Trail) -> Trail | None:
-        """Follow a call that another node has sent here. Return the cycle, if there is one. Raises OrbitError."""
+        """Continue another node's search for deadlocks at a call sent here. Return the cycle, if any.
+
+        Raises OrbitError if a further node does not answer.
+        """
         cycle = await self._after(call_id, trail)
         if cycle is not None:
             self.end_victim(cycle)

@@ -277,7 +277,7 @@ class Transactions:
 
     @property
     def others(self) -> OtherCoordinators:
-        """Access to other nodes. Raises ConfigurationError if there are none."""
+        """The interface to the transactions of other nodes. Raises ConfigurationError if there are no other nodes."""
         if self._others is None:
             raise ConfigurationError(f"node {self.node_id} knows no other nodes that run transactions")
         return self._others
@@ -659,7 +659,7 @@ class RemoteRun:
 
     def __init__(self, owner: object, others: OtherCoordinators, attempt: TransactionContext) -> None:
         self.owner = owner
-        #: Why the transaction must not commit; empty: it may.
+        #: Why the transaction must not commit. Empty if it may commit.
         self.flaw = ""
         self._attempt = attempt
         self._others = others

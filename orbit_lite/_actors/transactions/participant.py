@@ -15,7 +15,10 @@ from orbit_lite.model import Change, Held, Tentative, TransactionContext
 
 
 async def take_part(cell: Cell, locks: Locks, call: ActorCall) -> Tentative:
-    """Run a call of a transaction, which locks the actor until `Cell.unlock`."""
+    """Run a transaction's call on an actor, which stays locked until `Cell.unlock`.
+
+    Return the result together with the actor's lock and uncommitted change.
+    """
     try:
         return await serving.run(cell, call, partial(_tentative, cell, locks))
     except OrbitError as error:

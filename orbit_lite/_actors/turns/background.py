@@ -41,7 +41,7 @@ _PER_BYTE = 1e-5
 
 
 class Suspect(enum.IntEnum):
-    """Who may have changed the state through a kept reference."""
+    """The kind of background work that may have changed the state through a reference that it has kept."""
 
     NOBODY = 0
     TASK = 1  # until a comparison finds that no ended turn is alive

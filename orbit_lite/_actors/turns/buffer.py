@@ -115,7 +115,7 @@ class View:
         return None if self.hides_store else IN_STORE
 
     def first_key(self, start: bytes, end: bytes, *, is_reversed: bool) -> bytes | None:
-        """Return the first key with start <= key < end that was written or deleted, if any."""
+        """Return the first written or deleted key in start <= key < end, or the last if `is_reversed`, or None."""
         found = []
         for layer in self._layers:
             order = layer.order
@@ -143,7 +143,7 @@ class Gaps:
         self._bounds[low:high] = [bound for bound, at in ((start, low), (end, high)) if at % 2 != is_empty]
 
     def narrow(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """Return a range without the gaps at its ends."""
+        """Return the range from `start` to `end`, shortened by the gaps in which its two ends lie."""
         low, high = bisect_right(self._bounds, start), bisect_left(self._bounds, end)
         return self._bounds[low] if low % 2 else start, self._bounds[high - 1] if high % 2 else end
 
@@ -225,11 +225,11 @@ class WriteBuffer:
     # ------------------------------------------------------------ reading
 
     def names(self) -> list[str]:
-        """Return the spaces that have a header."""
+        """Return the names of the spaces that have a header. Only those can have rows."""
         return [name for name in self._headers | self._pending if self.header(name)]
 
     def header(self, space: str, *, with_pending: bool = True) -> bytes:
-        """Return a space's header. A space without one has no rows."""
+        """Return the header of a space of rows. It is empty if the space has no header, and so no rows."""
         layer = self._pending.get(space) if with_pending else None
         return self._headers.get(space, b"") if layer is None or layer.header is None else layer.header
 
@@ -249,7 +249,7 @@ class WriteBuffer:
             layer.apply(changes[space])
 
     def covers(self, space: str, page: RowPage) -> bool:
-        """Return whether the buffer still has all changes that the page lacks."""
+        """Return whether a page of stored rows is still usable: the buffer has all changes that the page lacks."""
         return page.version >= self._dropped.get(space, 0)
 
     # ------------------------------------------------------------ pending changes
@@ -261,7 +261,7 @@ class WriteBuffer:
 
     @property
     def has_written(self) -> bool:
-        """Whether anything was written since `keep`."""
+        """Whether any row was written since the last successful call (`keep`)."""
         return self._savepoint is not self.kept
 
     def problem_with(self, space: str, change: SpaceChange, *, share: int = 1) -> str:
@@ -330,7 +330,7 @@ class WriteBuffer:
     # ------------------------------------------------------------ changes in flight
 
     def accept(self, version: int) -> None:
-        """Note that the kept changes are on their way to the log, as this version of the record."""
+        """Move the changes of successful calls from pending to in flight. They become this version of the record."""
         with self.lock:
             changes, size = self.kept, 0
             for space, change in changes.items():

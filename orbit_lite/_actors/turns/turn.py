@@ -128,7 +128,10 @@ class DurableTurn:
         return result
 
     def within_turn(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> Awaitable[object]:
-        """Make a call with an idempotency key as the last part of the running turn, which may be a transaction's."""
+        """Run a call with an idempotency key as the last part of the running turn, instead of in a turn of its own.
+
+        The call's answer is saved with that turn's change. The turn may belong to a transaction.
+        """
         return work if method.is_read_only else self._perform_once(call, method, work, is_inner=True)
 
     async def _keep_answer(self, call: ActorCall, method: Method, work: Awaitable[object]) -> object:
@@ -197,7 +200,7 @@ class DurableTurn:
             raise
 
     def keep_failure(self, call: ActorCall, error: BaseException) -> None:
-        """Commit the error of a repeated call as its answer, so that a delayed earlier attempt cannot run."""
+        """Save the error of a repeated call as its answer, so that a delayed earlier attempt cannot run after it."""
         if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and method_note_id(call.id)):
             return
         if call.has_met_outage:  # a repetition must run again, and so may a delayed attempt

@@ -122,7 +122,7 @@ class WorkingState:
         return Savepoint(self.written(), self.activation.count_recorded(), self.activation.buffer.savepoint())
 
     def try_savepoint(self) -> Savepoint | None:
-        """Like `savepoint`, but return None if the state cannot be saved as it is."""
+        """Return a snapshot of the running method's changes so far, or None if the state cannot be saved as it is."""
         try:
             return self.savepoint()
         except OrbitError:
@@ -149,7 +149,7 @@ class WorkingState:
         self._blank = self.bytes_of(blank)
 
     def is_blank(self) -> bool:
-        """Return whether the record is deleted, and nothing was done since."""
+        """Return whether the actor's record is deleted, and nothing has been written since."""
         return self.activation.saved is None and self.written() in (None, self._blank)
 
     def bytes_of(self, state: object) -> bytes | None:
