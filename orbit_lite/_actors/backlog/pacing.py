@@ -1,4 +1,4 @@
-"""Lets calls that can wait begin one at a time, so that they leave the event loop to the work that has begun.
+"""Lets calls that can wait begin a few at a time, so that they leave the event loop to the work that has begun.
 
 The pause between two calls is a multiple of what one round of the event loop has lately taken. So an idle node
 hardly delays them, and a busy node gives them the same share on a fast machine as on a slow machine.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import deque
 from collections.abc import Callable
 from contextvars import Context
 from typing import Final
@@ -22,6 +23,10 @@ _WEIGHT: Final = 0.25
 _LONG_ROUND: Final = 0.1
 #: Seconds for which a node counts as strained after such a round.
 _STRAIN_MEMORY: Final = 5.0
+#: Calls that begin together share the entries of the log. A group has at most so many,
+_MAX_GROUP: Final = 16
+#: and as many as there are rounds in these seconds. So a slow node has small groups.
+_GROUP_SECONDS: Final = 0.2
 
 
 class Strain:
@@ -57,13 +62,17 @@ class PacedLine:
 
     Args:
         rounds: returns for how many rounds of the event loop the line pauses after a call.
+        may_group: returns whether several calls may begin before each pause.
     """
 
-    def __init__(self, rounds: Callable[[], int]) -> None:
+    def __init__(self, rounds: Callable[[], int], may_group: Callable[[], bool] = lambda: False) -> None:
         #: How many calls are in line.
         self.waiting = 0
         self._rounds = rounds
-        self._front = asyncio.Lock()
+        self._may_group = may_group
+        self._turns = deque[asyncio.Future[None]]()
+        #: Whether the line neither measures a round nor pauses.
+        self._is_at_rest = True
         self._mean_round = 0.0
 
     async def wait(self, call: ActorCall, patience: float | None = None) -> bool:
@@ -76,7 +85,7 @@ class PacedLine:
         self.waiting += 1
         try:
             async with asyncio.timeout(patience):
-                await self._pass_front()
+                await self._join()
         except TimeoutError:
             return False
         except asyncio.CancelledError as error:
@@ -89,16 +98,35 @@ class PacedLine:
             call.task = None
         return True
 
-    async def _pass_front(self) -> None:
+    def _join(self) -> asyncio.Future[None]:
+        turn = asyncio.get_running_loop().create_future()
+        self._turns.append(turn)
+        if self._is_at_rest:
+            self._measure_round()
+        return turn
+
+    def _measure_round(self) -> None:
+        self._is_at_rest = not self._turns
+        if self._turns:
+            loop = asyncio.get_running_loop()
+            loop.call_soon(self._admit, loop.time(), context=Context())
+
+    def _admit(self, round_began: float) -> None:
+        """Give the next calls their turn, and begin the pause."""
         loop = asyncio.get_running_loop()
-        await self._front.acquire()
-        began = loop.time()
-        try:
-            await asyncio.sleep(0)
-        finally:
-            self._mean_round += _WEIGHT * (min(loop.time() - began, _MAX_PAUSE) - self._mean_round)
-            pause = min(self._mean_round * self._rounds(), _MAX_PAUSE)
-            if pause:
-                loop.call_later(pause, self._front.release, context=Context())
-            else:
-                self._front.release()
+        self._mean_round += _WEIGHT * (min(loop.time() - round_began, _MAX_PAUSE) - self._mean_round)
+        places = self._group_size()
+        while places and self._turns:
+            turn = self._turns.popleft()
+            if not turn.done():  # else its call has left
+                turn.set_result(None)
+                places -= 1
+        pause = min(self._mean_round * self._rounds(), _MAX_PAUSE)
+        loop.call_later(pause, self._measure_round, context=Context())
+
+    def _group_size(self) -> int:
+        if not self._may_group():
+            return 1
+        if self._mean_round * _MAX_GROUP <= _GROUP_SECONDS:
+            return _MAX_GROUP
+        return max(1, int(_GROUP_SECONDS / self._mean_round))

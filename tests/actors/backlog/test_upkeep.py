@@ -313,6 +313,29 @@ async def test_runs_that_wake_give_way_to_a_backlog(node):
     assert counts["wakes"] == 50
 
 
+@pytest.mark.parametrize(("seconds_per_round", "group"), [(0.001, 16), (0.15, 1)])
+@virtual_time
+async def test_without_a_backlog_runs_wake_in_groups_that_suit_the_node(node, monkeypatch, seconds_per_round, group):
+    when_due = Operations.when_due
+    wakes_by_round = Counter()
+
+    def note_round(*arguments, **options):
+        wakes_by_round[counts["rounds"]] += 1
+        return when_due(*arguments, **options)
+
+    await launch(node, "nap", range(20))
+    monkeypatch.setattr(Operations, "when_due", note_round)
+    intake = node.system._workflows.engine.intake
+    intake.strain._ends = float("inf")
+    intake._upkeep._mean_round = seconds_per_round
+    await asyncio.sleep(29.9)
+    busy = asyncio.create_task(keep_loop_busy(seconds_per_round))
+    await asyncio.sleep(300 * seconds_per_round)
+    busy.cancel()
+    assert wakes_by_round.total() == 20
+    assert max(wakes_by_round.values()) == group
+
+
 @virtual_time
 async def test_a_launch_that_would_wait_too_long_is_refused_as_not_executed(node):
     await launch(node, "buy", range(120))

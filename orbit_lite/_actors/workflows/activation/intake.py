@@ -49,7 +49,7 @@ class Intake:
         self.strain = Strain()
         #: By actor type, once a launch of that type has had to wait.
         self._launches: dict[str, PacedLine] = {}
-        self._upkeep = PacedLine(self._upkeep_rounds)
+        self._upkeep = PacedLine(self._upkeep_rounds, may_group=lambda: backlog() < _LONG_BACKLOG)
 
     def delays_launch(self, call: ActorCall) -> bool:
         """Return whether a launch must wait. Accepted work needs its launches to end, and a transaction holds locks."""
