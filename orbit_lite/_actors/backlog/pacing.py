@@ -30,7 +30,7 @@ _GROUP_SECONDS: Final = 0.2
 
 
 class Strain:
-    """Tells whether the event loop has long rounds. It measures only the rounds in which it is used."""
+    """Detects that the event loop is overloaded, by long rounds. It measures only the rounds in which it is called."""
 
     def __init__(self) -> None:
         self._round_began: float | None = None
@@ -38,12 +38,12 @@ class Strain:
         self._context = Context()
 
     def is_on(self) -> bool:
-        """Return whether this round has become long, or a recent round was."""
+        """Return whether the event loop's current round, or a recent round, has taken too long."""
         self.measure()
         return asyncio.get_running_loop().time() < self._ends
 
     def measure(self) -> None:
-        """Measure the rest of this round."""
+        """Start to time the event loop's current round, or note that the round has already taken too long."""
         loop = asyncio.get_running_loop()
         now = loop.time()
         if self._round_began is None:
@@ -58,7 +58,7 @@ class Strain:
 
 
 class PacedLine:
-    """A line of calls, in the order of their arrival.
+    """A first-in, first-out line that lets calls begin singly or in small groups, with pauses in between.
 
     Args:
         rounds: returns for how many rounds of the event loop the line pauses after a call.
