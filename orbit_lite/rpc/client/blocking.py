@@ -108,12 +108,20 @@ class BlockingChannel:
         ssl: TlsLike | None = None,
         metadata: MetadataLike | Metadata | None = None,
         proxy: str | bool | None = None,
+        authority: str | None = None,
     ) -> BlockingChannel:
         """Return a channel to an address in any form that `Channel.from_url` accepts. Raises ParseError."""
         endpoint = Credentials(ssl or None, proxy=proxy).member(url)
         context = (ssl or True) if endpoint.tls else None
         return cls(
-            endpoint.host, endpoint.port, path=endpoint.path, ssl=context, config=config, metadata=metadata, proxy=proxy
+            endpoint.host,
+            endpoint.port,
+            path=endpoint.path,
+            ssl=context,
+            config=config,
+            metadata=metadata,
+            proxy=proxy,
+            authority=authority,
         )
 
     @property

@@ -185,10 +185,11 @@ class Channel(CallMethods):
         metadata: MetadataLike | Metadata | None = None,
         tracing: CallTracing | None = None,
         proxy: str | bool | None = None,
+        authority: str | None = None,
     ) -> Channel:
         """Return a channel to an `http(s)://`, `grpc(s)://` or `unix:` URL, or to `host:port`. Raises ParseError.
 
-        A `host:port` without a scheme has TLS if you pass `ssl`.
+        A `host:port` without a scheme has TLS if you pass `ssl`. The other arguments are those of `Channel`.
         """
         endpoint = Credentials(ssl or None, proxy=proxy).member(url)
         context = (ssl or True) if endpoint.tls else None
@@ -201,6 +202,7 @@ class Channel(CallMethods):
             metadata=metadata,
             tracing=tracing,
             proxy=proxy,
+            authority=authority,
         )
 
     # ---------------------------------------------------------------- calls

@@ -39,6 +39,24 @@ async def test_requests_name_the_authority_and_tls_verifies_its_host(authority, 
         assert await asyncio.to_thread(call, server.port) == expected.format(port=server.port)
 
 
+async def test_a_channel_from_a_url_takes_an_authority(authority):
+    issued = authority.issue(dns="shop.test")
+    for_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    for_server.load_cert_chain(issued.certificate, issued.key)
+    options = {"ssl": ssl.create_default_context(cafile=issued.roots), "authority": "shop.test"}
+
+    def call_blocking(url):
+        with BlockingChannel.from_url(url, **options) as channel:
+            return StringValue.FromString(channel.unary_unary(PATH)(b""))
+
+    async with Server([Service(tell_authority, Cardinality.UNARY_UNARY)]) as server:
+        await server.start("127.0.0.1", 0, ssl=for_server)
+        url = f"https://127.0.0.1:{server.port}"
+        async with Channel.from_url(url, **options) as channel:
+            assert (await channel.unary_unary(PATH, b"", StringValue)).value == "shop.test"
+        assert (await asyncio.to_thread(call_blocking, url)).value == "shop.test"
+
+
 @pytest.mark.parametrize("text", ["", "https://shop.test", "shop.test/", "a b", "a\r\nb", "me@shop", "a:0", "bü.test"])
 def test_an_authority_that_is_no_host_is_refused_at_once(text):
     with pytest.raises(ValueError, match="authority"):
