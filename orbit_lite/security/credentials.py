@@ -89,7 +89,9 @@ class ClusterCredentials:
         identities: for certificates without an identity, by one of their alternative names.
         is_revoked: returns whether the certificate with a serial number is revoked.
         require_client_certificate: a server refuses a client unless its certificate comes from `files.roots`, is not
-            revoked, and names no other cluster. With False it serves such clients, too, and they have no identity.
+            revoked, and names no other cluster. With False it also serves a client that has no certificate, or whose
+            certificate is revoked or names another cluster. Such a client has no identity. A certificate that has
+            expired or is not from `files.roots` still fails the handshake.
     """
 
     is_required = True

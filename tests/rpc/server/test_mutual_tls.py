@@ -73,6 +73,15 @@ async def test_one_argument_makes_it_one_way(authority):
     assert await ask(credentials, context(authority.roots)) == "nobody"
 
 
+async def test_one_way_tls_still_verifies_a_certificate_that_is_presented(authority, new_authority):
+    credentials = ClusterCredentials(files(authority.issue()), "shop", require_client_certificate=False)
+    for invalid in (new_authority().issue(), authority.issue(days=-1)):
+        with pytest.raises(ConnectError):
+            await ask(credentials, context(authority.roots, invalid))
+    of_another_cluster = authority.issue("orbit://bank/teller?roles=client")
+    assert await ask(credentials, context(authority.roots, of_another_cluster)) == "nobody"
+
+
 @pytest.fixture(scope="module")
 def for_servers(tmp_path_factory):
     """Return a certificate that is only for servers, from a CA of its own."""
