@@ -40,7 +40,7 @@ class Way(Generic[P]):
     is_entrance: bool = True
     away_until: float = 0.0
     """Until this monotonic time, its actors' calls go to any entrance; inf = nobody has verified who answers there."""
-    mark: str = ""
+    membership_token: str = ""
     """Names a learned node in its calls, so that no other node at its address runs them; empty = it is not known."""
 
 

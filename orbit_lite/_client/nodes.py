@@ -228,14 +228,14 @@ class Nodes:
     def _metadata_for(self, endpoint: Endpoint, _: bool) -> Metadata:
         shards = (way for way in self._marked.values() if endpoint.url in way.peer.urls)
         way = self._marked.get(endpoint.url) or next(shards, None)
-        return Metadata({TO_METADATA: way.mark}) if way is not None and way.mark else NOTHING
+        return Metadata({TO_METADATA: way.membership_token}) if way is not None and way.membership_token else NOTHING
 
-    async def _learn_mark(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
+    async def _learn_token(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
         """Ask the entrance that has named a home for the home's mark. Return whether it has answered."""
         try:
             with suppress(Unimplemented):  # an early release
                 answer = await describe(self.pool, entrance.peer.url, self._patience, node_id)
-                home.mark = answer.tags.get(MEMBERSHIP_TAG, "")
+                home.membership_token = answer.tags.get(MEMBERSHIP_TAG, "")
         except OrbitError:
             return False
         if self._entrance(home.endpoint) is None:
@@ -250,7 +250,7 @@ class Nodes:
         forgets the address until it is named again. Meanwhile calls go through the entrances.
         """
         for attempt in range(_MEETINGS):
-            if await self._learn_mark(home, node_id, entrance) and await self._is_there(home.endpoint, node_id):
+            if await self._learn_token(home, node_id, entrance) and await self._is_there(home.endpoint, node_id):
                 home.away_until = 0.0
                 self._lookout.watch(home)
                 return

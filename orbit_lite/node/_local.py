@@ -89,7 +89,7 @@ class LocalNode:
         self._lacks_records = False
         self._can_save = True
         #: Empty without a `directory`.
-        self._mark = ""
+        self._membership_token = ""
         #: Whether to keep a drain from the peers, who would then give this node no actors, or start its actors anew.
         self._claims_its_actors = True
         #: The `time.monotonic` by which the drain must end; 0 before it begins.
@@ -113,8 +113,8 @@ class LocalNode:
             tags[IDS_TAG] = "2"
         if self.config.state is not None:
             tags[SAVES_TAG] = "yes" if self._can_save else "no"
-        if self._mark:
-            tags[MEMBERSHIP_TAG] = self._mark
+        if self._membership_token:
+            tags[MEMBERSHIP_TAG] = self._membership_token
         tags |= schedule_tags(self.registry._workflows.schedules)
         capabilities = NodeCapabilities(self.registry.types, self.config.actor_system.max_addressables, tags)
         return NodeInfo(self.node_id, self._url, self._port, capabilities, STATUS[self.state])

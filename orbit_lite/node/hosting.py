@@ -222,18 +222,18 @@ class GrpcHosting(Hosting):
             shard,
             partial(_running, directory.members),
             pool,
-            routes.marks,
+            routes.membership,
             has_founding=config.directory is None and not has_directory,
             max_streams=config.server.max_concurrent_streams,
         )
         relayed: list[Any] = [
-            StepsService(self.actors._workflows, routes.marks),
+            StepsService(self.actors._workflows, routes.membership),
             self._coordination,
             TransactionPeerService(self.actors, transactions, self.actors.deadlocks),
         ]
         if count > 1 and shard == node_of(shard):
             relayed = [Relaying(service, shard, routes, pool) for service in relayed]
-        shards = ShardsService(shard, self.ports, routes.is_gone, is_cut_off, routes.marks.for_clients)
+        shards = ShardsService(shard, self.ports, routes.is_gone, is_cut_off, routes.membership.for_clients)
         #: The parts that must start before the server.
         self.foundation = [
             Part("protection", start=protection.start, close=protection.close, samples=protection.samples),
@@ -275,9 +275,9 @@ class GrpcHosting(Hosting):
         credentials = self._protection.credentials
         return NodeAddress(url, self._config.cluster_id, None if credentials is None else credentials.files)
 
-    async def _ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
+    async def _ask_verdict(self, node_id: NodeId, incarnation: str, attempt: str) -> bool | None:
         channel = self._pool.channel(await self.routes.resolve_node(node_id), retry=False)
-        return await judge_attempt(channel, life, mark, timeout=_PATIENCE)
+        return await judge_attempt(channel, incarnation, attempt, timeout=_PATIENCE)
 
     def make_server(self, services: Iterable[Any]) -> Server:
         """Return the server of this event loop, which checks its callers. The caller starts and closes it."""
@@ -302,7 +302,7 @@ class GrpcHosting(Hosting):
             if call.method.path.startswith(_OF_ACTORS):
                 refusal += ": reach another cluster's actors with an OrbitClient, or with `enlist`"
             raise ClusterError(refusal, metadata={EXECUTED_METADATA: "no"})
-        self.routes.marks.check(call)
+        self.routes.membership.check(call)
 
     async def drain_calls(self, limit: float) -> DrainResult:
         """Refuse new calls and transactions, and let those on Orbit-RS's streams finish within `limit` seconds."""

@@ -189,8 +189,8 @@ class OrbitNode(LocalNode, ActorAccess):
             self.node_id, key_kinds=self.registry._declared_kind, admit=protection.admit
         )
         if raft is not None:
-            self._hosting.routes.marks.founding = lambda: raft.consensus.founding or raft.joining.founding
-            raft.joining.on_founding = self._hosting.routes.renew_marks
+            self._hosting.routes.membership.founding = lambda: raft.consensus.founding or raft.joining.founding
+            raft.joining.on_founding = self._hosting.routes.renew_membership
             self.transactions.set_default_handler(self.two_phase, remembers=True)
             if is_shared_with_first_release(raft.store):
                 self.incarnation >>= 10  # as that release counts: else the cluster would refuse it after a rollback

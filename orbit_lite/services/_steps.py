@@ -1,7 +1,7 @@
 """`orbit.lite.Steps`: carries the questions of `activation.runners`.
 
 A runner may have left the directory with its lease, so a step's row has its address. A copy of the data has these rows
-too, and must neither take nor cancel the steps of its original. The marks of `actors._marks` tell the two apart.
+too, and must neither take nor cancel the steps of its original. The marks of `actors._membership` tell the two apart.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from orbit_lite.model import NodeId, NodeInfo
 from orbit_lite.model._actor_text import actor_from_text, actor_to_text
 from orbit_lite.model.shards import node_of
 from orbit_lite.rpc import Channel, ConnectionPool, current_call
-from orbit_lite.services.actors._marks import Marks
+from orbit_lite.services.actors._membership import MembershipTokens
 from orbit_lite.services.callers import addressed_to, check_node
 from orbit_proto.orbit import lite
 
@@ -34,9 +34,9 @@ _NO_LIMIT: Final = 1e6
 class StepsService(lite.StepsBase):
     """Answers for the steps that this process has begun, with or without a lease."""
 
-    def __init__(self, workflows: LazyWorkflows, marks: Marks) -> None:
+    def __init__(self, workflows: LazyWorkflows, membership: MembershipTokens) -> None:
         self._workflows = workflows
-        self._marks = marks
+        self._membership = membership
 
     async def await_step(self, step_question: lite.StepQuestion) -> lite.StepReport:
         """Return the report on an attempt."""
@@ -50,7 +50,7 @@ class StepsService(lite.StepsBase):
         strays = self._workflows.load().strays
         if strays.is_at_home(actor):  # so the caller works on a copy, or has lost the actor
             return lite.StepReport()
-        self._marks.check_sender(asked.marks)
+        self._membership.check_sender(asked.marks)
         report = await strays.report(question)
         return lite.StepReport(**report._asdict())
 
@@ -69,7 +69,7 @@ class RunnerPeers:
         shard: NodeId,
         members: Callable[[], Sequence[NodeInfo]],
         pool: ConnectionPool,
-        marks: Marks,
+        membership: MembershipTokens,
         *,
         has_founding: bool,
         max_streams: int,
@@ -77,7 +77,7 @@ class RunnerPeers:
         self._shard = shard
         self._members = members
         self._pool = pool
-        self._marks = marks
+        self._membership = membership
         self._has_founding = has_founding
         self._max_streams = max_streams
         #: By URL, the open channels with the numbers of their calls.
@@ -89,7 +89,7 @@ class RunnerPeers:
         return url and f"{self._founding()} {url} {self._shard}"
 
     def _founding(self) -> str:
-        return "".join(self._marks.own())[:_FOUNDING_SIZE] if self._has_founding else ""
+        return "".join(self._membership.own())[:_FOUNDING_SIZE] if self._has_founding else ""
 
     def _url_of(self, shard: NodeId) -> str:
         return next((node.url for node in self._members() if node.id == node_of(shard)), "")
@@ -103,7 +103,7 @@ class RunnerPeers:
             return Report()
         request = lite.StepQuestion(
             question.life,
-            self._marks.own(),
+            self._membership.own(),
             actor_to_text(question.actor),
             question.run_id,
             *question.key,

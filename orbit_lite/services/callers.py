@@ -73,8 +73,8 @@ def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> Inv
         id, *others = parse_arguments(request.arguments) or [None]
         call_id = request.call_id
         if call_id:  # or another caller's key or id would give that caller's answer
-            mark, digest = reservation_id(call_id), call_digest(call_id, render_arguments([launcher]))
-            call_id = f"{mark}:{digest}" if mark else f"{call_id}.{digest}"
+            reservation, digest = reservation_id(call_id), call_digest(call_id, render_arguments([launcher]))
+            call_id = f"{reservation}:{digest}" if reservation else f"{call_id}.{digest}"
         return replace(request, arguments=render_arguments([[id, launcher], *others]), call_id=call_id)
     return request
 

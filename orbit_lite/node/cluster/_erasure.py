@@ -29,7 +29,7 @@ from orbit_proto.orbit import lite
 _log = logging.getLogger("orbit_lite.node")
 
 #: The time of this file's last change is that of the last erasure.
-_MARK: Final = "erased"
+_ERASED_FILE: Final = "erased"
 #: Seconds from one erasure to the next. Each member draws its own, so that they do not all work at once.
 _PERIOD: Final = 16 * 3600.0, 20 * 3600.0
 #: Seconds between two looks at the mark, and before the next attempt.
@@ -86,19 +86,19 @@ class Eraser:
                 _log.warning("deleted data stays in %s, next try in an hour: %s", self._folder.absolute(), problem)
                 await asyncio.sleep(_RETRY)
             else:
-                await asyncio.to_thread(self._mark)
+                await asyncio.to_thread(self._touch_erased_file)
                 await asyncio.sleep(period)
 
     def _age(self) -> float:
         """Return the seconds since the last daily erasure, or since the node joined its cluster."""
-        for name in (_MARK, NAME_FILE):
+        for name in (_ERASED_FILE, NAME_FILE):
             with suppress(OSError):
                 return abs(time.time() - (self._folder / name).stat().st_mtime)
         return _PERIOD[1]
 
-    def _mark(self) -> None:
+    def _touch_erased_file(self) -> None:
         with suppress(OSError):  # the next start then erases again
-            (self._folder / _MARK).touch()
+            (self._folder / _ERASED_FILE).touch()
 
     async def _expire_answers(self) -> None:
         """Wait until the answers that are kept now have expired. They age only while entries are written."""

@@ -39,16 +39,16 @@ class Reachability:
     async def watch(self) -> NoReturn:
         """Work until cancelled."""
         session = self._directory.session
-        checked_life = 0
+        checked_registration = 0
         suspicion = ""
         while True:
-            while session.holdings.life in (0, checked_life) or not (self.problem or self._witnesses()):
+            while session.holdings.life in (0, checked_registration) or not (self.problem or self._witnesses()):
                 await session.next_change()
             await asyncio.sleep(_LONG_PAUSE if self.problem else _PAUSE)
-            life = session.holdings.life
+            registration = session.holdings.life
             failure = await self._ask_round()
             if failure == "":
-                checked_life = life
+                checked_registration = registration
             if not failure:
                 self.problem = ""
             elif suspicion and not self.problem:  # a single failure may come from a busy moment

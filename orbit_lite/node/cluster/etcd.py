@@ -53,7 +53,7 @@ class EtcdMembership(Membership):
         config = node.config
         lease = failover_of(config)
         self._node = node
-        node._mark = secrets.token_hex(12)
+        node._membership_token = secrets.token_hex(12)
         self._identity = identity
         self._place = place_of(url)
         self._server = connect(url, config)

@@ -104,7 +104,7 @@ class Supervisor:
         cast(NodeActors, hosting.actors).others = self
         self._batcher = hosting.actors._workflows.engine.batcher
         self._database = hosting.actors._shared.database
-        self._marks = hosting.routes.marks
+        self._membership = hosting.routes.membership
         hosting.routes.sockets = self._sockets
         hosting.routes.on_members = self._tell_members
         hosting.peers.on_forget = lambda node_id: self._tell("forget", node_id)
@@ -234,7 +234,7 @@ class Supervisor:
         before = self._members
         # A shard takes all members for running, so it must not learn of one whose address has passed to another.
         self._members = {
-            node.id: dataclasses.replace(self._marks.marked(node), lease=None)
+            node.id: dataclasses.replace(self._membership.with_token(node), lease=None)
             for node in nodes
             if node.id in running or node.url not in taken
         }

@@ -17,7 +17,7 @@ from orbit_lite.errors import NodeNotFound, OrbitError, ParseError
 from orbit_lite.model import AddressableReference, Homes, NodeId, NodeInfo, NodeResolver, NodeView
 from orbit_lite.model.shards import read_ports, shard_id, shard_of, split_shard
 from orbit_lite.rpc import ConnectionPool
-from orbit_lite.services.actors._marks import Marks
+from orbit_lite.services.actors._membership import MembershipTokens
 from orbit_lite.services.actors._probes import Probes, ShardPort
 from orbit_lite.services.actors._restarts import Restarts
 
@@ -78,9 +78,9 @@ class Routes:
         self._probes = Probes(pool)
         self._sharded: dict[NodeId, _Sharded] = {}
         self._has_stranger = asyncio.Event()
-        self.marks = Marks(self._node_id, directory.members)
-        self.marks.on_stranger = self._has_stranger.set
-        pool._metadata_for = self.marks.metadata_for
+        self.membership = MembershipTokens(self._node_id, directory.members)
+        self.membership.on_stranger = self._has_stranger.set
+        pool._metadata_for = self.membership.metadata_for
 
     def start(self) -> None:
         """Start following the members' tags."""
@@ -100,14 +100,14 @@ class Routes:
                 await self._directory.refresh()
             await asyncio.sleep(_REFRESH_PAUSE)
 
-    def renew_marks(self) -> None:
+    def renew_membership(self) -> None:
         """Let all further calls carry the present marks."""
-        self.marks.update()
+        self.membership.update()
         self._pool._renew_metadata()
 
     async def _follow(self) -> None:
         while True:
-            self.renew_marks()
+            self.renew_membership()
             views = self._directory.members()
             self.restarts.note(views, asyncio.get_running_loop().time())
             self.is_alone = all(view.node.id == self._node_id for view in views if view.reachable)

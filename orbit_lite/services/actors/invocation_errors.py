@@ -25,7 +25,7 @@ from orbit_lite.rpc import status_of
 
 __all__ = ["read_error", "write_error"]
 
-_MARKS: dict[type[OrbitError], str] = {DrainingError: "draining: ", OverloadedError: "overloaded: "}
+_PREFIXES: dict[type[OrbitError], str] = {DrainingError: "draining: ", OverloadedError: "overloaded: "}
 
 
 def write_error(error: BaseException) -> InvocationError:
@@ -39,9 +39,9 @@ def write_error(error: BaseException) -> InvocationError:
     if error.executed is not Executed.NO and _from_text(error.prefix).executed is Executed.NO:
         # For example, a call that was cut off while it ran. The prefix "Cluster error: " would say that nothing ran.
         return InvocationError(error.message)
-    for kind, mark in _MARKS.items():
+    for kind, prefix in _PREFIXES.items():
         if isinstance(error, kind):
-            return InvocationError(error.prefix + mark + error.message)
+            return InvocationError(error.prefix + prefix + error.message)
     return InvocationError(error.description)
 
 
@@ -60,9 +60,9 @@ def read_error(
 
 def _from_text(description: str) -> OrbitError:
     error = from_description(description)
-    for kind, mark in _MARKS.items():
-        if error.message.startswith(mark) and error.prefix == kind.prefix:
-            return kind(error.message.removeprefix(mark))
+    for kind, prefix in _PREFIXES.items():
+        if error.message.startswith(prefix) and error.prefix == kind.prefix:
+            return kind(error.message.removeprefix(prefix))
     if isinstance(error, SerializationError):
         # The arguments failed before the method ran, or its result did: the text does not say which.
         error.executed = Executed.MAYBE

@@ -26,7 +26,7 @@ class ShardsService(lite.ShardsBase):
     """Says which shard answers. ports: the ports of the node's shards, from shard 1 on.
 
     is_gone: returns whether the cluster has replaced a node; None if this one cannot tell about any. is_cut_off:
-    returns whether this node has lost its lease, and has not got it back. mark_of: see `Marks.for_clients`.
+    returns whether this node has lost its lease, and has not got it back. token_of: see `MembershipTokens.for_clients`.
     """
 
     def __init__(
@@ -35,21 +35,21 @@ class ShardsService(lite.ShardsBase):
         ports: Sequence[int],
         is_gone: Callable[[NodeId], bool | None] = lambda _: None,
         is_cut_off: Callable[[], bool] = lambda: False,
-        mark_of: Callable[[NodeId], str] | None = None,
+        token_of: Callable[[NodeId], str] | None = None,
     ) -> None:
         self._shard = shard
         self._ports = ports
         self._is_gone = is_gone
         self._is_cut_off = is_cut_off
-        self._mark_of = mark_of
+        self._token_of = token_of
 
     async def describe(self, describe_shard_request: lite.DescribeShardRequest) -> lite.ShardDescription:
         """Return the shard's id and the ports of all."""
         about = describe_shard_request.about
         is_gone = self._is_gone(node_of(NodeId.parse(about) if about else self._shard))
         tags = shard_tags(self._ports)
-        if about and self._mark_of is not None:
-            tags[MEMBERSHIP_TAG] = self._mark_of(node_of(NodeId.parse(about)))
+        if about and self._token_of is not None:
+            tags[MEMBERSHIP_TAG] = self._token_of(node_of(NodeId.parse(about)))
         return lite.ShardDescription(str(self._shard), tags, is_gone is not None, bool(is_gone), self._is_cut_off())
 
 

@@ -58,9 +58,9 @@ async def assert_refused(sender, receiver_id, reason):
 @pytest.mark.parametrize("release", ["this", "earlier"])
 async def test_a_node_on_a_restored_dump_leaves_production_alone(start, postgres, database_url, release):
     production = await start(database_url)
-    if release == "earlier":  # it neither has a mark, nor checks one
-        production._mark = ""
-        production._hosting.routes.marks.check = lambda _: None
+    if release == "earlier":  # it neither has a membership token, nor checks one
+        production._membership_token = ""
+        production._hosting.routes.membership.check = lambda _: None
     await credit_all(production, 100)
     schema = database_url.rpartition("=")[2]
     copy_url = postgres.url.removesuffix("postgres") + schema
@@ -121,7 +121,7 @@ async def test_a_namesake_of_another_cluster_at_a_members_address_runs_no_call(
 
 @needs.fork
 @pytest.mark.parametrize("kind", ["postgres", "raft"])
-async def test_the_port_of_a_shard_knows_the_marks(start, database_url, tmp_path, kind):
+async def test_the_port_of_a_shard_knows_the_membership_tokens(start, database_url, tmp_path, kind):
     if kind == "postgres":
         sharded = await start(database_url, shards=2)
         caller = await start(database_url, actors=[])
@@ -132,9 +132,9 @@ async def test_the_port_of_a_shard_knows_the_marks(start, database_url, tmp_path
     await until(lambda: caller._hosting.routes._port(sharded.node_id, 1).is_usable())
     shard = shard_id(sharded.node_id, 1)
     assert int(await caller.peers.invoke(shard, CREDIT)) == 5
-    caller._mark = caller._mark and "unknown"
-    caller._hosting.routes.marks.founding = lambda: "another"
-    caller._hosting.routes.marks.update()
+    caller._membership_token = caller._membership_token and "unknown"
+    caller._hosting.routes.membership.founding = lambda: "another"
+    caller._hosting.routes.membership.update()
     caller.pool._renew_metadata()
     await assert_refused(caller, shard, "does not know the caller|meant for another node")
 

@@ -34,7 +34,7 @@ _FROM_METADATA: Final = "orbit-from"
 _FOR_ALL: Final = frozenset({"/orbit.lite.Diagnosis/Examine", "/orbit.lite.Shards/Describe"})
 
 
-class Marks:
+class MembershipTokens:
     """The marks as one event loop of a node knows them. Call `update` after each change of the members.
 
     Members that have just left still count as senders: they finish their transactions.
@@ -52,7 +52,7 @@ class Marks:
         self._own: list[str] = []
         self._known: set[str] = set()
 
-    def marked(self, node: NodeInfo) -> NodeInfo:
+    def with_token(self, node: NodeInfo) -> NodeInfo:
         """Return a member with its mark among its tags, for a shard: only shard 0 knows the founding."""
         tags = {MEMBERSHIP_TAG: self.founding(), **node.capabilities.tags}
         return replace(node, capabilities=replace(node.capabilities, tags=tags))
@@ -70,15 +70,15 @@ class Marks:
     def for_clients(self, node_id: NodeId) -> str:
         """Return the mark by which a client calls a member. In a cluster without marks, it follows from the id."""
         self.update()
-        return self._by_node.get(node_id) or _mark_of_id(node_id)
+        return self._by_node.get(node_id) or _token_of_id(node_id)
 
     def metadata_for(self, endpoint: Endpoint, is_new: bool) -> Metadata:
         """Return what all calls to an endpoint carry. is_new: it gets its first call, perhaps before `update`."""
         if is_new:
             self.update()
-        if not (mark := self._by_address.get((endpoint.host, endpoint.port))):
+        if not (token := self._by_address.get((endpoint.host, endpoint.port))):
             return NOTHING
-        return Metadata({TO_METADATA: mark, _FROM_METADATA: " ".join(self._own)})
+        return Metadata({TO_METADATA: token, _FROM_METADATA: " ".join(self._own)})
 
     def check(self, call: ServerCall[Any, Any]) -> None:
         """Raise ClusterError if a call is meant for another node, or comes from another cluster."""
@@ -111,15 +111,15 @@ class Marks:
                 "this cluster's directory"
             )
 
-    def _is_own(self, mark: object) -> bool:
-        return mark in self._own or mark == _mark_of_id(self._node_id)
+    def _is_own(self, token: object) -> bool:
+        return token in self._own or token == _token_of_id(self._node_id)
 
     def _knows(self, senders: list[str]) -> bool:
         return not senders or not self._known.isdisjoint(senders)
 
 
 @lru_cache(1_000)
-def _mark_of_id(node_id: NodeId) -> str:
+def _token_of_id(node_id: NodeId) -> str:
     return hashlib.sha256(ascii(str(node_id)).encode()).hexdigest()[:16]
 
 
