@@ -21,6 +21,7 @@ extend google.protobuf.EnumOptions { bool flags = 5000; }
 extend google.protobuf.EnumValueOptions { string label = 5000; }
 extend google.protobuf.ServiceOptions { string host = 5000; }
 extend google.protobuf.MethodOptions { string route = 5000; }
+extend google.protobuf.OneofOptions { bool needed = 5000; }
 """
 SHOP = """edition = "2024";
 package shop.v1;
@@ -32,6 +33,7 @@ message Order {
   int32 itemCount = 1 [(rules.range).least = 1, (rules.range).most = 9, (rules.levels) = 3, (rules.levels) = 4];
   int32 from = 2 [(rules.weight) = 0, deprecated = true];
   int32 plain = 3;
+  oneof paidBy { option (rules.needed) = true; int32 cash = 4; }
 }
 enum Status { option (rules.flags) = true; STATUS_NEW = 0; STATUS_PAID = 1 [(rules.label) = "Paid"]; }
 service Shop {
@@ -52,6 +54,7 @@ assert_type(rules.levels.get(options_of(Order, "plain")), list[int])
 assert_type(nullable.table.get(options_of(Order)), str | None)
 assert_type(rules.label.get(options_of(Status, "PAID")), str)
 assert_type(rules.flags.get(options_of(Status)), bool)
+assert_type(rules.needed.get(options_of(Order, oneof="paidBy")), bool)
 assert_type(rules.host.get(options_of(ShopBase)), str)
 rules.route.set(options_of(ShopBase, "buy_now"), "/")
 rules.route.set(options_of(ShopBase, "buy_now"), 7)  # wrong
@@ -96,6 +99,27 @@ def test_each_kind_of_declaration_has_its_options(rules, shop):
         assert rules.route.get(options_of(Shop, name)) == "/buy"
 
 
+def test_a_oneof_has_its_options(rules, shop):
+    assert rules.needed.get(options_of(shop.Order, oneof="paidBy")) is True
+    with pytest.raises(SymbolNotFound, match="no field 'paidBy'; for the oneof, pass oneof='paidBy'"):
+        options_of(shop.Order, "paidBy")
+    for cls in (shop.Order, shop.Status):
+        with pytest.raises(SymbolNotFound, match="has no oneof 'cash'"):
+            options_of(cls, oneof="cash")
+    with pytest.raises(TypeError, match="not both"):
+        options_of(shop.Order, "cash", oneof="paidBy")
+
+
+def test_a_message_with_only_an_extension_is_false(make, nullable):
+    module = make(
+        "syntax = 'proto2'; message M { extensions 1; } extend M { optional int32 n = 1; }", nullable=nullable
+    ).module()
+    message = module.M()
+    module.n.set(message, 7)
+    assert module.n.is_set(message)
+    assert not message
+
+
 def test_an_option_of_proto3_has_presence_and_stands_beside_the_standard_options(rules, shop):
     assert rules.weight.is_set(options_of(shop.Order, "from_"))
     assert options_of(shop.Order, "from_").deprecated
@@ -120,6 +144,13 @@ def test_what_has_no_options_is_refused_with_its_cause(shop):
     for wrong in (shop.ShopStub, shop.Order(), shop.Status.PAID):
         with pytest.raises(TypeError, match="takes the class of a message, an enum or a service's Base"):
             options_of(wrong)
+
+
+def test_descriptors_that_a_later_command_replaced_are_named_with_the_cure(make):
+    first, second = make("syntax = 'proto3'; message M {}"), make("syntax = 'proto3'; message Other {}")
+    shutil.copy(second.folder / "descriptors.binpb", first.folder)
+    with pytest.raises(SymbolNotFound, match=r"descriptors\.binpb of \w+ does not describe M: .* to one command"):
+        options_of(first.module().M)
 
 
 def test_a_package_without_its_descriptors_says_so(make):

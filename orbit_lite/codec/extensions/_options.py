@@ -28,6 +28,7 @@ from orbit_lite.errors import quote
 _OPTIONS: Mapping[type, type[betterproto.Message]] = {
     pb.DescriptorProto: pb.MessageOptions,
     pb.FieldDescriptorProto: pb.FieldOptions,
+    pb.OneofDescriptorProto: pb.OneofOptions,
     pb.EnumDescriptorProto: pb.EnumOptions,
     pb.EnumValueDescriptorProto: pb.EnumValueOptions,
     pb.ServiceDescriptorProto: pb.ServiceOptions,
@@ -45,25 +46,34 @@ def options_of(cls: type[betterproto.Message]) -> pb.MessageOptions: ...
 @overload
 def options_of(cls: type[betterproto.Message], name: str) -> pb.FieldOptions: ...
 @overload
+def options_of(cls: type[betterproto.Message], *, oneof: str) -> pb.OneofOptions: ...
+@overload
 def options_of(cls: type[ServiceBase]) -> pb.ServiceOptions: ...
 @overload
 def options_of(cls: type[ServiceBase], name: str) -> pb.MethodOptions: ...
-def options_of(cls: type[Any], name: str | None = None) -> betterproto.Message:
-    """Return a copy of the options of a message, enum or service, or of one of its fields, values or methods.
+def options_of(cls: type[Any], name: str | None = None, *, oneof: str | None = None) -> betterproto.Message:
+    """Return a copy of the options of a message, enum or service, or of one of its fields, oneofs, values or methods.
 
     Args:
         cls: a generated message, enum or base class of a service, or a subclass of one.
         name: the field, value or method, by its name in Python or else in the .proto file.
+        oneof: a oneof of the message, by its name in the .proto file.
 
     Raises:
-        TypeError: `cls` is no such class.
+        TypeError: `cls` is no such class, or both `name` and `oneof` are passed.
         SymbolNotFound: the class has no such name, or descriptors.binpb does not describe the class.
         DescriptorError: the generated package has no descriptors.binpb.
     """
     generated = _generated_base_of(cls)
-    descriptor = _pool_of(generated.__module__).symbol(_full_name_of(generated)).descriptor
+    descriptor = _descriptor_of(generated)
+    if name is not None and oneof is not None:
+        raise TypeError("options_of takes a name or a oneof, but not both")
     if name is not None:
         descriptor = _part_of(generated, descriptor, name)
+    elif oneof is not None:
+        if oneof not in (oneofs := _oneofs_of(descriptor)):
+            raise SymbolNotFound(f"{generated.__name__} has no oneof {quote(oneof)!r}")
+        descriptor = oneofs[oneof]
     options = get(descriptor, "options", None)
     return decode(_OPTIONS[type(descriptor)], b"" if options is None else encode(options))
 
@@ -75,6 +85,24 @@ def _generated_base_of(cls: type[Any]) -> type[Any]:
             return base  # type: ignore[no-any-return]  # a class
     wanted = "the class of a message, an enum or a service's Base that `orbit-lite generate` has written"
     raise TypeError(f"options_of takes {wanted}, and got {quote(repr(cls))}")
+
+
+def _descriptor_of(generated: type[Any]) -> Any:
+    """Return the descriptor of a generated class. Raises SymbolNotFound and DescriptorError."""
+    full_name = _full_name_of(generated)
+    symbol = _pool_of(generated.__module__).find(full_name)
+    if symbol is None:
+        raise SymbolNotFound(
+            f"the descriptors.binpb of {generated.__module__} does not describe {full_name}. "
+            "Each `orbit-lite generate` replaces that file: pass all .proto files of one output folder to one command"
+        )
+    return symbol.descriptor
+
+
+def _oneofs_of(descriptor: Any) -> dict[str, pb.OneofDescriptorProto]:
+    """Return the oneofs of a message by their names. An enum or a service has no oneofs."""
+    is_message = isinstance(descriptor, pb.DescriptorProto)
+    return {oneof.name: oneof for oneof in descriptor.oneof_decl} if is_message else {}
 
 
 def _full_name_of(generated: type[Any]) -> str:
@@ -107,7 +135,8 @@ def _part_of(generated: Any, descriptor: Any, name: str) -> Any:
     for part in get(descriptor, kind, ()):
         if get(part, "name", "") == proto_names.get(name, name):
             return part
-    raise SymbolNotFound(f"{generated.__name__} has no {kind} {quote(name)!r}")
+    advice = f"; for the oneof, pass oneof={name!r}" if name in _oneofs_of(descriptor) else ""
+    raise SymbolNotFound(f"{generated.__name__} has no {kind} {quote(name)!r}{advice}")
 
 
 @cache
