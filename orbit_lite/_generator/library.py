@@ -41,6 +41,16 @@ def _pool() -> DescriptorPool:
     return pool
 
 
+def has_file(name: str) -> bool:
+    """Return whether the library has a .proto file of this name, such as `orbit/shared/node.proto`."""
+    return any(file.name == name for file in _pool().files)
+
+
+def overlaps(file: pb.FileDescriptorProto) -> bool:
+    """Return whether a file declares a name of the library, as each of its files does, and each copy of them."""
+    return file.package.startswith("orbit.") and any(_pool().find(full_name) for full_name, _ in declared(file))
+
+
 def covers(pool: DescriptorPool, file: pb.FileDescriptorProto) -> bool:
     """Return whether the library declares everything that a file of the pool declares, and in the same way.
 

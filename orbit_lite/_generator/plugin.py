@@ -20,6 +20,7 @@ _PROTO3_OPTIONAL, _EDITIONS = 1, 2
 
 @dataclass(eq=False, repr=False)
 class _Request(Message):
+    file_to_generate: list[str] = betterproto.string_field(1)
     parameter: str = betterproto.string_field(2)
     proto_file: list[bytes] = betterproto.bytes_field(15)
 
@@ -48,7 +49,7 @@ def main() -> None:
         request = decode(_Request, sys.stdin.buffer.read())
         if request.parameter not in ("", "unset=default", "unset=none"):
             raise ConfigurationError(f"the plugin's only option is unset=none, and it got {quote(request.parameter)!r}")
-        files = files_of(request.proto_file, nullable=request.parameter == "unset=none")
+        files = files_of(request.proto_file, request.file_to_generate, nullable=request.parameter == "unset=none")
         response.file = [_File(path.as_posix(), content) for path, content in files.items()]
     except OrbitError as error:
         response.error = str(error)

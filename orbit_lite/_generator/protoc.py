@@ -64,13 +64,15 @@ def generate(
         if not standalone:
             Path(folder, "library.binpb").write_bytes(library.descriptor_set())
             command.append("--descriptor_set_in=library.binpb")
-        done = subprocess.run(  # noqa: S603  # no shell; all sources are absolute, so none can be read as an option
+        done = subprocess.run(  # noqa: S603  # no shell; sources are absolute or below orbit/, so none is an option
             command, cwd=folder, capture_output=True, encoding="utf-8", errors="backslashreplace", check=False
         )
         said = [quote(line, 1000) for line in done.stderr.splitlines()]
         if done.returncode:
             raise ParseError("\n".join(said) or f"protoc ended with status {done.returncode} and said nothing")
-        return Generated(from_descriptor_set(output, nullable=nullable, standalone=standalone).files, tuple(said))
+        names = [_import_name(path, include) for path in found]
+        files = from_descriptor_set(output, names, nullable=nullable, standalone=standalone).files
+        return Generated(files, tuple(said))
 
 
 def from_descriptor_set(
@@ -97,12 +99,22 @@ def _find_protoc() -> list[str]:
 
 
 def _find(source: str, include: Sequence[Path]) -> str:
-    """Return the absolute path of the source. Raises IoError if it does not exist."""
+    """Return the absolute path of a source, or its name if only the library has it. Raises IoError if it is missing."""
     for path in (Path(source), *(folder / source for folder in include)):
         if path.is_file():
             return os.path.abspath(path)
+    if library.has_file(source):
+        return source
     places = " or ".join(quote(str(folder)) for folder in include)
     raise IoError(f"no file {quote(source)!r} here or in {places}")
+
+
+def _import_name(found: str, include: Sequence[Path]) -> str:
+    """Return the name that protoc gives a result of `_find`: its path within the first folder that contains it."""
+    for folder in map(os.path.abspath, include):
+        if Path(found).is_relative_to(folder):
+            return Path(found).relative_to(folder).as_posix()
+    return found
 
 
 def _read(file: Path) -> bytes:

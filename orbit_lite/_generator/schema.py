@@ -83,7 +83,8 @@ class Schema:
 
     Args:
         sources: the files to take, with all that they import; none for all files.
-        nullable: the classes read None for an unset field with presence.
+        nullable: the classes read None for an unset field with presence. If `sources` also names a file of the
+            library, or a copy of such a file, this implies `standalone`.
         standalone: no class is taken from orbit_proto. This is how orbit_proto itself is generated.
     """
 
@@ -109,6 +110,8 @@ class Schema:
         needed = [name for name in wanted if self._files[name].package != "google.protobuf" or name not in spare]
         for name in needed:
             needed += [other for other in set(self._files_used_by(name)) if other not in needed]
+        if nullable and any(library.overlaps(self._files[name]) for name in sources):
+            standalone = True  # the user asks for the library's messages in a style that orbit_proto does not have
         of_library = set() if standalone else self._files_of_library(needed)
         for name in sorted(set(needed)):
             self._add(name, self._files[name], is_of_library=name in of_library)

@@ -1,5 +1,6 @@
 """A user's schema imports the library's files, and gets the library's classes."""
 
+import dataclasses
 import importlib
 from pathlib import Path
 
@@ -38,16 +39,18 @@ KITCHEN = AddressableReference.of("Meter", "kitchen")
 
 @pytest.fixture(scope="module")
 def generate(tmp_path_factory, install):
-    """Return a function that generates METER. `copies` has the user's own files by their names."""
+    """Return a function that generates METER. `copies` has the user's own files by their names, and `named`
+    has further inputs.
+    """
     pytest.importorskip("grpc_tools", reason="the extra `generate` is not installed")
 
-    def generate(copies=(), **options):
+    def generate(copies=(), named=(), **options):
         folder = tmp_path_factory.mktemp("protos")
         texts = {"meter.proto": METER, **dict(copies)}
         for name, text in texts.items():
             protoc.write(folder / name, text.encode())
         registered = dict(CLASSES)
-        made = install(protoc.generate(list(texts), include=[folder], **options).files)
+        made = install(protoc.generate([*texts, *named], include=[folder], **options).files)
         CLASSES.update(registered)  # other tests must not find copies of the library's classes
         return made
 
@@ -63,7 +66,7 @@ def made(generate, nullable):
 def earlier(generate):
     """A package with copies of the library's classes, as earlier releases wrote it."""
     files = {f"orbit/shared/{name}.proto": source_of(name) for name in ("addressable", "messages", "node")}
-    return generate(files, nullable=True, standalone=True)
+    return generate(files, nullable=True)
 
 
 def source_of(name):
@@ -79,6 +82,20 @@ def test_fields_and_methods_take_and_give_the_classes_of_the_converters(made):
     assert received.nodes == {"a": shared.NodeIdProto("b")}
     assert received.status is shared.NodeStatusProto(1)
     assert acme.MetersBase().__mapping__()["/acme.Meters/Relay"].request_type is shared.MessageProto
+
+
+def test_a_named_file_of_the_library_gives_copies_in_the_style_of_unset_none(generate):
+    pydantic = pytest.importorskip("pydantic")
+    acme = generate(named=["orbit/shared/messages.proto"], nullable=True).module("acme")
+    reading = decode(acme.Reading, b"\x0a\x05\x12\x03\x0a\x01k")  # its key is of a file that is only imported
+    assert dataclasses.asdict(reading)["meter"]["key"]["int32_key"] is None
+    assert dataclasses.replace(reading.meter.key, string_key="x").string_key == "x"
+    adapter = pydantic.TypeAdapter(acme.Reading)
+    assert adapter.validate_json(adapter.dump_json(reading)) == reading
+
+
+def test_a_named_file_keeps_the_classes_of_the_library_in_the_default_style(generate):
+    assert generate(named=["orbit/shared/node.proto"]).module("orbit", "shared").NodeIdProto is shared.NodeIdProto
 
 
 def test_the_descriptors_go_together_with_those_of_the_library(made):

@@ -78,6 +78,10 @@ def test_the_plugin_takes_edition_2024_and_the_files_of_the_library(tmp_path):
     assert by_plugin.keys() == by_command.keys()
     for module in (Path("__init__.py"), Path("orbit/shared/__init__.py")):
         assert by_plugin[module] == by_command[module]
+    for inputs, has_copies in ((["a.proto"], False), (["a.proto", "orbit/shared/node.proto"], True)):
+        command = [sys.executable, "-m", "grpc_tools.protoc", *include, *options, "--orbit-lite_opt=unset=none"]
+        subprocess.run([*command, *inputs], check=True)
+        assert (b"class NodeIdProto(" in (out / "orbit/shared/__init__.py").read_bytes()) == has_copies
 
 
 def test_fields_of_proto2_that_share_a_json_name_use_their_own(tmp_path, monkeypatch):

@@ -73,6 +73,9 @@ def generate(
     descriptors.binpb, for server reflection. Pass all files of a protobuf package at once. Files that were not
     generated are never overwritten. Without --descriptor-set, this command needs protoc: on PATH, or by
     pip install "orbit-lite[generate]".
+
+    Imported files of orbit/ use orbit-lite's own classes, which always have the style of --unset default. For copies
+    in the style of --unset none, name one of these files as a FILE too, such as orbit/shared/addressable.proto.
     """
     from orbit_lite._generator import protoc
 
