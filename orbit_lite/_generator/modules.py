@@ -21,7 +21,7 @@ from orbit_lite.errors import quote
 DESCRIPTORS = "descriptors.binpb"
 
 #: Is in every module that we write, and that betterproto's plugin wrote.
-MARK = "# This file has been @generated"
+GENERATED_NOTICE = "# This file has been @generated"
 
 _WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
     pb.EnumDescriptorProto: enum_class,
@@ -60,7 +60,7 @@ def _module(scope: Scope) -> str:
         lines = [f"{statement} as {scope.imports[statement]}" for statement in unexecuted]
         classes.insert(0, block(f"if {scope.module('typing')}.TYPE_CHECKING", lines))
     imports = sorted(f"{statement} as {scope.imports[statement]}" for statement in scope.executed)
-    head = [f"{MARK} by orbit-lite. DO NOT EDIT!", "# sources:"]
+    head = [f"{GENERATED_NOTICE} by orbit-lite. DO NOT EDIT!", "# sources:"]
     head += [f"#   {quote(name, 1000)}" for name in package.files]
     head += ["", *(line for line in imports if line.startswith("import "))]
     # Packages may import each other, so each defines its own classes first.

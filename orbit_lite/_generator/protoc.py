@@ -17,7 +17,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from orbit_lite._generator import library
-from orbit_lite._generator.modules import DESCRIPTORS, MARK, files_of, sources_of
+from orbit_lite._generator.modules import DESCRIPTORS, GENERATED_NOTICE, files_of, sources_of
 from orbit_lite._system.files import check_name
 from orbit_lite.codec import DecodeError, decode
 from orbit_lite.codec.descriptors import FileSet
@@ -143,7 +143,7 @@ def state_of(target: Path, content: bytes) -> str:
     # An empty __init__.py only makes its folder a package; an existing one does that as well.
     if found == content or (target.suffix == ".py" and not content):
         return ""
-    if target.suffix == ".py" and found.strip() and MARK.encode() not in found:
+    if target.suffix == ".py" and found.strip() and GENERATED_NOTICE.encode() not in found:
         raise IoError(f"{quote(str(target))!r} was not generated, and is not overwritten; name another folder by --out")
     return "differs"
 

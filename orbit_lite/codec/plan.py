@@ -263,7 +263,7 @@ def _plan(cls: type[betterproto.Message]) -> MessagePlan:
         for item in fields(cls)  # type: ignore[arg-type]  # each message class is a dataclass
     }
     common = {"_serialized_on_wire": True, "_unknown_fields": b"", "_group_current": dict.fromkeys(oneofs)}
-    _mark_read_defaults(metadata, planned)
+    _install_read_defaults(metadata, planned)
     lean = hasattr(cls, "_orbit_prepare")
     blank = {} if lean else unset | common
     is_ours = cls.__module__.startswith(("orbit_proto.", "orbit_lite."))
@@ -287,7 +287,7 @@ def _is_flat(field: FieldPlan) -> bool:
     return is_single and field.kind in SCALARS and field.default is None and not field.closed and not field.required
 
 
-def _mark_read_defaults(metadata: betterproto.ProtoClassMetadata, planned: tuple[FieldPlan, ...]) -> None:
+def _install_read_defaults(metadata: betterproto.ProtoClassMetadata, planned: tuple[FieldPlan, ...]) -> None:
     """Make attribute reads of unset Timestamps and Durations return READ_TIMESTAMP and READ_DURATION."""
     for field in planned:
         if field.label is Label.IMPLICIT and field.kind == "timestamp":

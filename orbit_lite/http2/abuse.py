@@ -90,7 +90,7 @@ class Budgets:
         self.empty_frames = 0
         self.refused = 0
         #: Streams that ended normally. Each pays for a refusal, a reset, a tenth of a fault, and its flow control
-        #: frames. `_settle` adds this up only when something has to be paid for, which is rare.
+        #: frames. `_refill` adds this up only when something has to be paid for, which is rare.
         self.finished = 0
         #: DATA frames that were sent, added up the same way: the peer may answer with WINDOW_UPDATEs and a PING (gRFC
         #: A8).
@@ -102,7 +102,7 @@ class Budgets:
         self.received = 0
         self.useful = 0
 
-    def _settle(self) -> None:
+    def _refill(self) -> None:
         """Add what finished streams and sent frames give back."""
         finished, self.finished = self.finished, 0
         frames, self.frames_sent = self.frames_sent, 0
@@ -120,20 +120,20 @@ class Budgets:
 
     def reset(self, now: float) -> None:
         """Charge a stream that the peer reset before it was answered."""
-        self._settle()
+        self._refill()
         if not self._resets.take(now):
             raise _calm("streams are opened and reset at once, again and again", b"too_many_resets")
 
     def fault(self, now: float) -> None:
         """Charge a stream that we had to reset because the peer broke a rule on it."""
-        self._settle()
+        self._refill()
         self._faults = self._faults or _Bucket(self._config.reset_burst, self._config.fault_rate)
         if not self._faults.take(now):
             raise _calm("streams break the protocol again and again", b"too_many_resets")
 
     def refuse(self) -> None:
         """Charge a stream that was opened above the limit."""
-        self._settle()
+        self._refill()
         self.refused += 1
         if self.refused > _REFUSED:
             raise _calm("streams are opened above the limit again and again", b"too_many_streams")
@@ -148,7 +148,7 @@ class Budgets:
         config = self._config
         if config.ping_interval is None:
             return
-        self._settle()
+        self._refill()
         shortest = config.ping_interval_with_streams if has_streams else config.ping_interval
         if self._last_ping is not None and now - self._last_ping < shortest:
             self._strikes += 1
@@ -171,14 +171,14 @@ class Budgets:
     def update(self) -> None:
         """Charge a WINDOW_UPDATE or PRIORITY frame."""
         if self.finished or self.frames_sent:
-            self._settle()
+            self._refill()
         self._updates -= 1
         if self._updates < 0:
             raise _calm("too many WINDOW_UPDATE or PRIORITY frames", b"too_many_updates")
 
     def waste(self, now: float) -> None:
         """Charge received bytes that were not useful, whatever they were."""
-        self._settle()
+        self._refill()
         self.harmless = _WASTE_RATIO * (self.useful + _WASTE)
         useless = self.received - self.harmless
         if useless > 0 and useless > (now - self._began) * _WASTE_RATE:

@@ -87,7 +87,7 @@ class Requests:
             events.append(RequestsReceived(self.head, run))
             h2.highest_inbound = expected - 2
             h2.held += count
-            _settle(h2, at - begin - 18 * count, at - begin - step * count)
+            _account_for_run(h2, at - begin - 18 * count, at - begin - step * count)
         return at
 
 
@@ -129,7 +129,7 @@ class Responses:
         if count := len(run):
             events.append(ResponsesReceived(self.head, run, self.tail))
             h2.budgets.finished += count
-            _settle(h2, at - begin - 27 * count, at - begin - (step + rest) * count)
+            _account_for_run(h2, at - begin - 27 * count, at - begin - (step + rest) * count)
         return at
 
 
@@ -161,7 +161,7 @@ def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: boo
     return Responses(recall, head, _frame(block, END_HEADERS), tail, _frame(last_block, _LAST_HEADERS))
 
 
-def _settle(h2: Connection, useful: int, size: int) -> None:
+def _account_for_run(h2: Connection, useful: int, size: int) -> None:
     """Count a run. useful: its bytes without the heads of frames. size: its DATA, which the window gets back."""
     h2.budgets.useful += useful
     h2.budgets.empty_frames = 0
