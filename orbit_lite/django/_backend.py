@@ -23,7 +23,7 @@ from orbit_lite._jobs.runs import Start
 from orbit_lite.actors import ActorCaller, ActorRegistry
 from orbit_lite.django._actor import actor_class, start_of
 from orbit_lite.django._checks import enlarge_pools, log_problems
-from orbit_lite.django._discovery import declared_tasks, mark_of
+from orbit_lite.django._discovery import declared_tasks, id_prefix_of
 from orbit_lite.django._feeder import feed
 from orbit_lite.django._interface import (
     BaseTaskBackend,
@@ -47,7 +47,7 @@ _WHERE_TASKS_ARE = "A node has the tasks of each application's tasks.py, and tho
 
 # Django makes a backend for each thread. These are for the whole process.
 _router = Router()
-_tasks_by_mark: dict[str, Task] = {}
+_tasks_by_prefix: dict[str, Task] = {}
 
 
 class _NewRun(NamedTuple):
@@ -117,9 +117,9 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
             run_after=None if task.run_after is None else task.run_after.isoformat(),
             enqueued=int(time.time() * 1000),
         )
-        mark = mark_of(task)
-        _tasks_by_mark[mark] = task
-        result_id = f"{mark}-{secrets.token_hex(16)}"
+        prefix = id_prefix_of(task)
+        _tasks_by_prefix[prefix] = task
+        result_id = f"{prefix}-{secrets.token_hex(16)}"
         return _NewRun(task, result_id, call, start_of(self.alias, task.module_path, result_id, call))
 
     def _save(self, run: _NewRun) -> None:
@@ -201,11 +201,11 @@ async def _send(start: Start, caller: ActorCaller) -> None:
 def _task_of(result_id: object) -> Task:
     """Return the task that an id belongs to. Raises TaskResultDoesNotExist."""
     match = _ID.fullmatch(result_id) if isinstance(result_id, str) else None
-    if match is not None and match[1] not in _tasks_by_mark:
-        _tasks_by_mark.update({mark_of(task): task for task in declared_tasks()})
-    if match is None or match[1] not in _tasks_by_mark:
+    if match is not None and match[1] not in _tasks_by_prefix:
+        _tasks_by_prefix.update({id_prefix_of(task): task for task in declared_tasks()})
+    if match is None or match[1] not in _tasks_by_prefix:
         raise TaskResultDoesNotExist(result_id)
-    return _tasks_by_mark[match[1]]
+    return _tasks_by_prefix[match[1]]
 
 
 def setup(registry: ActorRegistry) -> None:

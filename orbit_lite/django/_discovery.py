@@ -30,6 +30,6 @@ def _loaded_tasks() -> Iterator[Task]:
                 yield value
 
 
-def mark_of(task: Task) -> str:
+def id_prefix_of(task: Task) -> str:
     """Return how the ids of a task's results begin. Its path would not fit, since Django allows 63 characters."""
     return sha256(task.module_path.encode()).hexdigest()[:16]

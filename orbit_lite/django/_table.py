@@ -112,9 +112,9 @@ class Table:
 
     def delete(self, rows: Collection[Row]) -> None:
         """Delete rows. An id alone may belong to a new row by now, if the table has been flushed or restored."""
-        marks = ", ".join(["%s"] * len(rows))
+        params = ", ".join(["%s"] * len(rows))
         self._execute(
-            f"{self._delete} FROM {self._by_id} WHERE {_among([row.id for row in rows])} AND result_id IN ({marks})",
+            f"{self._delete} FROM {self._by_id} WHERE {_among([row.id for row in rows])} AND result_id IN ({params})",
             [row.result_id for row in rows],
         )
 

@@ -119,8 +119,8 @@ class Check:
             for name, space in part.spaces.items():
                 self._add_space(hosted, name, space)
             if part.answers:
-                (call_id, text), (_, mark) = part.answers.items()
-                name, stamp = read_method_note(mark)
+                (call_id, text), (_, note) = part.answers.items()
+                name, stamp = read_method_note(note)
                 # Without a key, only a retry asks again, and a busy actor always has some.
                 self._check_result(
                     f"kept answer of `{quote(name)}`", hosted, name, text, stamp, is_warning=not reservation_id(call_id)

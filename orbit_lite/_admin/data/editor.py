@@ -106,12 +106,12 @@ class Session:
             versions = await self.editor._commit(edits, audit, revise)
             self.audit = audit
         finally:
-            if any(map(_loses_marks, edits)):
+            if any(map(_loses_failure_flags, edits)):
                 await distrust_marks(self.editor.journal)
         return versions
 
 
-def _loses_marks(edit: Edit) -> bool:
+def _loses_failure_flags(edit: Edit) -> bool:
     """Return whether an edit may leave a failed or paused run without its mark."""
     return RUNS in edit.spaces and lacks_mark(edit.actor, edit.spaces[RUNS].rows.values(), edit.later)
 

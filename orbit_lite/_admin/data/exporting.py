@@ -127,8 +127,8 @@ def kept_answers(journal: Journal, store: Store) -> AsyncGenerator[lite.ScanSave
         batch, size = [], 0
         with opening as snapshot:
             outcomes = ((f"{TRANSACTION}:s:{id}", id, text, "") for id, text in snapshot.outcomes())
-            for actor, call, text, mark in chain(snapshot.answers(), outcomes):
-                batch.append(lite.RecordChange(actor, answers=[call, text, "", mark]))
+            for actor, call, text, note in chain(snapshot.answers(), outcomes):
+                batch.append(lite.RecordChange(actor, answers=[call, text, "", note]))
                 if (size := size + _PER_PART + len(text)) >= _CHUNK:
                     yield lite.ScanSavedResponse(batch)
                     batch, size = [], 0

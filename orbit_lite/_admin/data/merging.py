@@ -47,7 +47,7 @@ class ScheduleMerge:
 
     async def is_possible(self) -> bool:
         """Return whether both actors have a schedule and equal states, and the old actor has only runs besides."""
-        old, new = await self._lives()
+        old, new = await self._load_both()
         self.open_runs = open_in(old.spaces[RUNS].header) if RUNS in old.spaces else 0
         have_schedules = SCHEDULES in old.spaces and SCHEDULES in new.spaces
         return have_schedules and old.state == new.state and _OF_JOBS.issuperset(old.spaces)
@@ -66,32 +66,32 @@ class ScheduleMerge:
                     raise
                 batch //= 2
 
-    async def _lives(self) -> list[Life]:
-        def life_of(state: RecordsState, actor: str) -> Life:
+    async def _load_both(self) -> list[Life]:
+        def load(state: RecordsState, actor: str) -> Life:
             record = state.record(actor)
             return Life(0) if record is None else cast(Life, state.life(actor, record[0]))
 
         names = actor_to_text(self._old), actor_to_text(self._new)
-        return await self._editor.store.read(lambda state: [life_of(state, name) for name in names])
+        return await self._editor.store.read(lambda state: [load(state, name) for name in names])
 
     async def _edits(self, batch: int) -> list[Edit]:
-        old_life, new_life = await self._lives()
-        old = _Side(self._editor, self._old, old_life)
-        new = _Side(self._editor, self._new, new_life)
+        old_loaded, new_loaded = await self._load_both()
+        old = _Side(self._editor, self._old, old_loaded)
+        new = _Side(self._editor, self._new, new_loaded)
         run_ids = [key.decode() async for key, _ in old.rows.reader(RUNS).scan(b"", None, limit=batch)]
         await asyncio.gather(*(_move_run(old, new, run_id) for run_id in run_ids))
         self._is_done = len(run_ids) < batch
-        return [old.edit(None if self._is_done else old_life.state), new.edit(new_life.state or old_life.state)]
+        return [old.edit(None if self._is_done else old_loaded.state), new.edit(new_loaded.state or old_loaded.state)]
 
 
 class _Side:
     """Collects the changes of one of the two actors."""
 
-    def __init__(self, editor: Editor, actor: AddressableReference, life: Life) -> None:
+    def __init__(self, editor: Editor, actor: AddressableReference, loaded: Life) -> None:
         self.actor = actor
-        self.activation = Activation(actor, life, life.state or b"", now=0.0)
+        self.activation = Activation(actor, loaded, loaded.state or b"", now=0.0)
         self.rows = RunRows(self.activation, editor.journal)
-        self._index_keys = life.index_keys
+        self._index_keys = loaded.index_keys
 
     def edit(self, state: bytes | None) -> Edit:
         self.activation.keep(state)

@@ -101,8 +101,8 @@ class RecordsAdministration:
     async def _count_failed(self, limit: int) -> int:
         """Return how many runs have failed, up to `limit`. Release 0.2.0 leaves the mark of one that expires."""
         calls = await self._store.read(lambda state: state.calls_at(FAILED_RUN_DUE, limit))
-        marks = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)
-        return sum(mark[0] == "expire" and mark[2] > self._journal.now() for mark in marks)
+        flags = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)
+        return sum(flag[0] == "expire" and flag[2] > self._journal.now() for flag in flags)
 
     async def _types_with_due_runs(self) -> set[str]:
         """Return the types whose open runs the next scheduled calls wake."""
@@ -152,12 +152,13 @@ class RecordsAdministration:
 
     async def write_down(self, resolution: Resolution) -> None:
         """Keep an operator's decision about a transaction. Raises OrbitError."""
-        life = await self._journal.claim(_RESOLUTIONS)
-        older = life.state or b""
+        claimed = await self._journal.claim(_RESOLUTIONS)
+        older = claimed.state or b""
         if len(older) > _RESOLUTION_BYTES:
             older = older[-_RESOLUTION_BYTES:].partition(b"\n")[2]
         lines = older + json.dumps(astuple(resolution)).encode() + b"\n"
-        await self._journal.commit(ChangeSet([Change(_RESOLUTIONS, life.epoch, life.version, life.version + 1, lines)]))
+        change = Change(_RESOLUTIONS, claimed.epoch, claimed.version, claimed.version + 1, lines)
+        await self._journal.commit(ChangeSet([change]))
 
     async def resolutions(self) -> list[Resolution]:
         """Return what `write_down` has kept, the oldest first."""

@@ -435,15 +435,15 @@ def _weight(stall: Stall) -> tuple[bool, float]:
 
 
 def _certificates(cluster: _Cluster) -> _Found:
-    lives = [(left, one) for one, found in cluster.examined if (left := found.certificate_expires_in) is not None]
-    overdue = [(left, patient) for left, patient in lives if patient.is_overdue or left <= 0]
+    expiries = [(left, one) for one, found in cluster.examined if (left := found.certificate_expires_in) is not None]
+    overdue = [(left, patient) for left, patient in expiries if patient.is_overdue or left <= 0]
     for left, patient in overdue:
         verdict = Verdict.BAD if left < _URGENT else Verdict.ADVICE
         when = f"expires in {duration(left)}" if left > 0 else f"expired {duration(-left)} ago"
         fix = "`orbit-lite cert status` shows who signs; if the files are your own, replace them: the node notices"
         yield verdict, f"the certificate of {patient.name} {when}", fix
-    if lives and not overdue:
-        yield Verdict.FINE, f"the first one expires in {duration(min(left for left, _ in lives))}", ""
+    if expiries and not overdue:
+        yield Verdict.FINE, f"the first one expires in {duration(min(left for left, _ in expiries))}", ""
 
 
 def _workflows(cluster: _Cluster) -> _Found:

@@ -87,11 +87,11 @@ class Containment:
         if is_ours and config.shard_carrier == "thread" and stall.seconds >= config.stall_timeout:
             self._give_up()
 
-    async def judge(self, life: str, mark: str) -> bool | None:
+    async def judge(self, incarnation: str, record_id: str) -> bool | None:
         """Return the verdict of the shard that knows the life; see `Probation.verdict`. Raises OrbitError."""
-        if (own := self.probation.verdict(life, mark)) is not None:
+        if (own := self.probation.verdict(incarnation, record_id)) is not None:
             return own
-        verdicts = await self.node._ask_shards("verdict", life, mark)
+        verdicts = await self.node._ask_shards("verdict", incarnation, record_id)
         known: bool | None = next((verdict for verdict in verdicts if verdict is not None), None)
         if known is None and len(verdicts) < self.node.shards - 1:
             raise ClusterError("a shard does not answer yet", retryable=True)

@@ -187,9 +187,10 @@ async def send_stall(channel: Any, stall: Stall) -> None:
     await lite.DiagnosisStub(channel).note_stall(_StallConverter.to_proto(stall))
 
 
-async def judge_attempt(channel: Any, life: str, mark: str, *, timeout: float) -> bool | None:
+async def judge_attempt(channel: Any, incarnation: str, record_id: str, *, timeout: float) -> bool | None:
     """Return the verdict of the node behind `channel`; see `Probation.verdict`. Raises OrbitError."""
-    answer = await lite.DiagnosisStub(channel).judge_attempt(lite.JudgeAttemptRequest(life, mark), timeout=timeout)
+    request = lite.JudgeAttemptRequest(incarnation, record_id)
+    answer = await lite.DiagnosisStub(channel).judge_attempt(request, timeout=timeout)
     return answer.is_guilty
 
 

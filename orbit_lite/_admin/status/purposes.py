@@ -35,7 +35,7 @@ def purpose_of(call: LaterCall) -> str:
     """Return what the call's target does for a workflow, or "" for a call that user code has scheduled."""
     if is_schedule(call):
         return f"runs {quote(json.loads(call.arguments)[1])} on a schedule"
-    if _marks_queued_run(call):
+    if _is_waiting_flag(call):
         return "has a run that waits in a queue"
     return _PURPOSES.get(operation_in(call.arguments), "") if call.method == WORKFLOW else ""
 
@@ -49,7 +49,7 @@ def next_time_of(scheduled: RecordedCall) -> int | None:
         return int(json.loads(call.arguments)[3])
     if call.due == FAILED_RUN_DUE:
         return int(json.loads(call.arguments)[2])
-    return 0 if _marks_queued_run(call) or scheduled.at in RUNNING_RUN_DUES else scheduled.at
+    return 0 if _is_waiting_flag(call) or scheduled.at in RUNNING_RUN_DUES else scheduled.at
 
 
 def is_schedule(call: LaterCall) -> bool:
@@ -57,7 +57,7 @@ def is_schedule(call: LaterCall) -> bool:
     return call.method == WORKFLOW and call.due == SCHEDULE_DUE
 
 
-def _marks_queued_run(call: LaterCall) -> bool:
+def _is_waiting_flag(call: LaterCall) -> bool:
     return call.method == WORKFLOW and call.due in QUEUED_RUN_DUES
 
 

@@ -124,7 +124,7 @@ class Traffic:
         self._progress = progress
         self._prefix = secrets.token_hex(4)  # an id applies once in the life of a cluster
         self._running: set[asyncio.Task[None]] = set()
-        self._marks: dict[int, asyncio.Event] = {}
+        self._milestones: dict[int, asyncio.Event] = {}
 
     async def run(self, transfers: Sequence[Transfer]) -> None:
         """Run many transfers at the same time, but those of each account in their order."""
@@ -167,8 +167,8 @@ class Traffic:
             result.failed[row] = str(error)
         result.slowest = max(result.slowest, time.perf_counter() - began)
         result.ended += 1
-        if (mark := self._marks.pop(result.ended, None)) is not None:
-            mark.set()
+        if (milestone := self._milestones.pop(result.ended, None)) is not None:
+            milestone.set()
 
     async def kill_nodes(self, total: int) -> None:
         """Kill the leader after a third of the transfers and start it again, and kill another node after two thirds."""
@@ -205,4 +205,4 @@ class Traffic:
     async def _reach(self, count: int) -> None:
         """Wait until this many transfers have ended."""
         if self.result.ended < count:
-            await self._marks.setdefault(count, asyncio.Event()).wait()
+            await self._milestones.setdefault(count, asyncio.Event()).wait()
