@@ -1,4 +1,4 @@
-"""What a program written for grpclib adds to a channel or a server: listeners, codecs and a `Configuration`."""
+"""Support for the extension points of grpclib on our channels and servers: listeners, codecs and `Configuration`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,12 @@ from orbit_lite.rpc.wire.serialization import Coded
 
 
 class Extensions:
-    """codec, details_codec: a `CodecBase` and a `StatusDetailsCodecBase` of grpclib; None = protobuf."""
+    """The grpclib event listeners and codecs of one channel or server.
+
+    Args:
+        codec: a grpclib `CodecBase` for messages. None means protobuf.
+        details_codec: a grpclib `StatusDetailsCodecBase` for status details. None means protobuf.
+    """
 
     def __init__(self, codec: Any, details_codec: Any, *, is_server: bool) -> None:
         self.events: Any = _DispatchServerEvents() if is_server else _DispatchChannelEvents()
@@ -29,7 +34,7 @@ class Extensions:
         self.content_type = f"{CONTENT_TYPE}+{subtype}".removesuffix("+proto")
 
     def coded(self, method: Method) -> Method:
-        """Return the method with messages that the codec converts."""
+        """Return a copy of the method whose messages the user's codec converts. Without a codec, return `method`."""
         if (codec := self._codec) is None:
             return method
         request: Any = Coded(codec.encode, codec.decode, (method.request_type,))
@@ -41,7 +46,7 @@ class Extensions:
         return tuple((name, self.content_type if name == "content-type" else value) for name, value in headers)
 
     def check(self, head: HeaderBlock) -> str:
-        """Return the peer's content-type. Raises UnknownError, as grpclib does, if it is that of another codec."""
+        """Return the peer's content-type. Raises UnknownError, as grpclib does, if it belongs to another codec."""
         theirs = dict(head.fields)["content-type"]
         if self._codec is not None and theirs.partition(";")[0].removesuffix("+proto") != self.content_type:
             raise UnknownError(f"content-type {quote(theirs)!r} instead of {self.content_type}")
@@ -49,7 +54,10 @@ class Extensions:
 
 
 def settings_of(config: Configuration) -> dict[str, Any]:
-    """Return the fields for a TransportConfig or ServerConfig. Window sizes need none, since our windows adapt."""
+    """Convert grpclib's `Configuration` to keyword arguments for a TransportConfig or ServerConfig.
+
+    Only the keep-alive settings carry over. Window sizes are ignored, since our windows adapt by themselves.
+    """
     if not isinstance(interval := config._keepalive_time, int | float):
         return {}
     timeout = max(config._keepalive_timeout, 0.1)

@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.rpc`."""
+"""Deprecated functions and arguments of `orbit_lite.rpc`, which keep programs for earlier releases working."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["WithOwnTarget", "call_deadline", "connection_pool"]
 
 
 class WithOwnTarget:
-    """A call's channel, with settings that its other calls do not share."""
+    """Wraps a channel for one call, and gives that call a private copy of the channel's settings (its `Target`)."""
 
     def __init__(self, caller: Any) -> None:
         self._caller = caller
@@ -26,7 +26,7 @@ class WithOwnTarget:
 
 
 def wrapped_method(handler: Callable[..., object]) -> None:
-    """Return None, which says that the handler itself must be called."""
+    """Return None. Callers of this deprecated function take None to mean that they must call `handler` itself."""
 
 
 def connection_pool(
@@ -37,7 +37,13 @@ def connection_pool(
     channel_factory: Callable[[Endpoint, TransportConfig], Channel] | None = None,
     **others: Any,
 ) -> None:
-    """Make a pool that opens each connection as a channel of the factory would: its address, TLS and settings."""
+    """Initialise a pool from the deprecated argument `channel_factory`.
+
+    The pool opens each connection with the address, TLS and settings of a channel that the factory returns.
+
+    Args:
+        new: the current `ConnectionPool.__init__`.
+    """
     warn("ConnectionPool(channel_factory=)", "pass ssl=, metadata= and interceptors= to the pool")
     new(self, config, **others)
     if channel_factory is None:

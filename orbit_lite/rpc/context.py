@@ -39,8 +39,11 @@ __all__ = [
 class Peer:
     """The other end of a connection.
 
-    host, port: its address; both None on a Unix socket. certificate: the result of `ssl.SSLSocket.getpeercert`, None
-    without TLS. identity: the identity in the certificate, None if it has none.
+    Attributes:
+        host: the peer's address. None on a Unix socket.
+        port: the peer's port. None on a Unix socket.
+        certificate: the result of `ssl.SSLSocket.getpeercert`. None without TLS.
+        identity: the identity in the certificate. None if the certificate has none.
     """
 
     host: str | None = None
@@ -73,7 +76,7 @@ class Peer:
 
 
 class Answering(Protocol):
-    """The call that is being served: a ServerCall."""
+    """The methods of a ServerCall by which a handler's `CallContext` sends metadata."""
 
     def add_initial_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None: ...
@@ -82,7 +85,11 @@ class Answering(Protocol):
 
 @dataclass(slots=True, unsafe_hash=True)  # a frozen one would take three times as long to create
 class CallContext:
-    """One call as its handler sees it. Never changed. method: `/package.Service/Method`."""
+    """One call as its handler sees it. Do not change its fields.
+
+    Attributes:
+        method: the method's path, as `/package.Service/Method`.
+    """
 
     has_ended: ClassVar[bool] = False
 
@@ -116,17 +123,17 @@ class CallContext:
 
     @property
     def context(self) -> CallContext:
-        """This context; part of `Scope`."""
+        """This context itself, so that a `CallContext` can serve as a `Scope`."""
         return self
 
     @property
     def caller(self) -> Caller | None:
-        """The identity; part of `Scope`."""
+        """The caller's identity, under the name that the protocol `Scope` asks for."""
         return self.identity
 
 
 class Scope(Protocol):
-    """The scope of running code: a call that is served, or a `deadline_scope`."""
+    """The source of the current deadline, caller and metadata: a call that is being served, or a `deadline_scope`."""
 
     @property
     def deadline(self) -> Deadline | None: ...
@@ -144,7 +151,7 @@ class Scope(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Limited:
-    """A `deadline_scope` inside another scope."""
+    """The scope that `deadline_scope` creates. It has its own deadline, and takes the rest from `around`."""
 
     has_ended: ClassVar[bool] = False
     deadline: Deadline | None
@@ -193,7 +200,7 @@ def current_deadline() -> Deadline | None:
 
 
 def call_deadline(timeout: float | None, deadline: object | None) -> Deadline | None:
-    """Return the earliest of the call's own timeout and deadline and the deadline of the code that makes the call."""
+    """Return the deadline for a new call: the earliest of its timeout, its deadline and `current_deadline()`."""
     effective = current_deadline()
     if timeout is not None:
         at = time.monotonic() + timeout

@@ -1,4 +1,4 @@
-"""Addresses of servers: parse the text that a person writes into where to dial and whether to use TLS.
+"""Addresses of servers: parse a URL or `HOST:PORT` into the address to dial, and whether to use TLS.
 
 Plain HTTP/2 starts with prior knowledge (RFC 9113 §3.3), never by Upgrade. As in Orbit-RS, `grpc://` means `http://`,
 and a URL without a port means port 80 or 443.
@@ -83,7 +83,7 @@ class Endpoint:
 
     @property
     def url(self) -> str:
-        """Canonical text form."""
+        """The endpoint as a URL in canonical form, such as `http://127.0.0.1:50051`."""
         if self.path is not None:
             return f"unix:{self.path}"
         url = f"{'https' if self.tls else 'http'}://{self._with_port(self.host or '')}"

@@ -33,7 +33,7 @@ __all__ = ["InterceptedCall", "Interceptor"]
 
 
 class InterceptedCall(Protocol):
-    """What an interceptor can read of a call. A ClientCall or a ServerCall."""
+    """The attributes of a ClientCall or a ServerCall that an interceptor can read."""
 
     @property
     def method(self) -> Method: ...

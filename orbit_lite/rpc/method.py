@@ -46,7 +46,11 @@ _FIELDS = attrgetter("path", "client_streaming", "server_streaming", "request_ty
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A method's name, shape and messages. path: `/package.Service/Method`, compared byte by byte."""
+    """The definition of a gRPC method: its path, which sides are streams, and its message types.
+
+    Attributes:
+        path: `/package.Service/Method`. Paths are compared byte by byte.
+    """
 
     path: str
     client_streaming: bool

@@ -50,7 +50,10 @@ POLICIES = {
 
 
 class DefaultInterval(float):
-    """A `keep_alive_interval` that nobody has set. So nobody has said that the server permits as many PINGs."""
+    """The type of the default `keep_alive_interval`, which tells the default apart from a value that the user has set.
+
+    With the default, the client cannot assume that the server permits PINGs at this rate.
+    """
 
     __slots__ = ()
 
@@ -111,7 +114,7 @@ class TransportConfig(Config):
 
 
 def toward_nodes(config: TransportConfig) -> TransportConfig:
-    """Return the settings for calls of nodes, which permit a PING at every default interval."""
+    """Return the settings for calls to nodes. Nodes permit PINGs at the default interval, so all are sent."""
     if isinstance(config.keep_alive_interval, DefaultInterval):
         return replace(config, keep_alive_interval=float(config.keep_alive_interval))
     return config

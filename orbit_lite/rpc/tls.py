@@ -1,6 +1,6 @@
-"""The provider of TLS credentials.
+"""The interface through which clients and servers get their TLS contexts, and its form for a fixed context.
 
-Clients and servers ask it at each handshake, so certificates can change while connections are open.
+Clients and servers ask for a context at each handshake, so certificates can change while connections are open.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SESSIONS = 100
 
 
 class Caller(Protocol):
-    """A peer's authenticated identity; `orbit_lite.model.Identity`."""
+    """A peer's authenticated identity. `orbit_lite.model.Identity` implements this protocol."""
 
     @property
     def cluster(self) -> str: ...
@@ -43,10 +43,10 @@ class Caller(Protocol):
 
 
 class Sessions(threading.local):
-    """The last full handshake with each server. The next connection can resume its session, which takes less time.
+    """A client's cache of TLS sessions, one for each server. Resuming a session is faster than a full handshake.
 
-    A session ends with the context that it began with, and so with the certificates of both sides. Each thread has its
-    own, because OpenSSL does not let two threads use one connection's state.
+    A session is valid only with the context that it began with, and so with the same certificates. Each thread has its
+    own cache, because OpenSSL does not let two threads use one connection's state.
     """
 
     def __init__(self) -> None:
@@ -66,7 +66,7 @@ class Sessions(threading.local):
         return session
 
     def remember(self, url: str, tls: ssl.SSLObject) -> None:
-        """Note a connection after its handshake."""
+        """Store a connection after a full handshake, so that the next connection to `url` can resume its session."""
         if not tls.session_reused:
             self._last.pop(url, None)
             if len(self._last) >= _SESSIONS:
@@ -75,7 +75,7 @@ class Sessions(threading.local):
 
 
 class TlsCredentials(Protocol):
-    """Certificates that may change at any time."""
+    """Provides the TLS context for each new connection, so that certificates may change at any time."""
 
     sessions: Sessions
     local_name: str
@@ -97,13 +97,21 @@ class TlsCredentials(Protocol):
     def recognise(self, certificate: Mapping[str, Any] | None, *, is_server: bool) -> Caller | None:
         """Return the peer's identity from its verified certificate; None if the certificate has none.
 
-        is_server: the peer is a server. Raises AuthenticationError if this side must not talk to it.
+        Args:
+            is_server: whether the peer is a server.
+
+        Raises:
+            AuthenticationError: this side must not talk to the peer.
         """
         ...
 
 
 class FixedCredentials:
-    """A user-supplied context. None = what clients trust by default: the system's certificate authorities."""
+    """TLS credentials that always use the same `ssl.SSLContext`.
+
+    Args:
+        context: the user's context. None makes a client's context that trusts the system's certificate authorities.
+    """
 
     is_required = False
     local_name = "localhost"

@@ -37,7 +37,9 @@ _SERVER_ERRORS = frozenset(
 class CallTracing(Tracing):
     """Makes the spans of a server, or those of a channel or pool.
 
-    decided_by: metadata whose senders decide themselves which calls are traced: their untraced calls stay untraced.
+    Args:
+        decided_by: the name of a metadata entry. A caller that sends this entry decides itself which calls are traced,
+            so the server starts no trace for its untraced calls.
     """
 
     __slots__ = ("_decided_by",)
@@ -57,7 +59,12 @@ class CallTracing(Tracing):
         timeout: float,
         sent: Metadata,
     ) -> Any:
-        """Return the reply to a unary call in a span of its own. ask: makes the call with all further arguments."""
+        """Make a unary call in a new span, and return its reply.
+
+        Args:
+            ask: makes the call. It gets all further arguments.
+            sent: the call's metadata, to which the trace's context is added.
+        """
         with span(*_client(unary.method, caller.target.endpoint), kind=self.api.trace.SpanKind.CLIENT) as made:
             try:
                 reply = await ask(caller, unary, request, timeout, self._with_context(sent))

@@ -1,4 +1,4 @@
-"""The methods by which stubs call one server, through a Channel or a pool."""
+"""The methods that generated stubs call on a channel. `Channel` and `PooledChannel` share them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ R = TypeVar("R")
 
 
 class CallMethods:
-    """Reads the arguments of a call. Subclasses choose its connection."""
+    """Base class of channels: checks the arguments of a call and creates it. Subclasses choose its connection."""
 
     __slots__ = ()
 
@@ -68,7 +68,7 @@ class CallMethods:
         deadline: object | None = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> Coroutine[Any, Any, R]:
-        """Return the reply of a unary call. Stubs use this. Arguments and errors: see `request`."""
+        """Make a unary call and return its reply. Stubs use this. The arguments and errors are those of `request`."""
         timeout = limit_of(timeout)
         if deadline is not None:
             left = Deadline.of(deadline).remaining()

@@ -28,18 +28,21 @@ Jobs: TypeAlias = "Queue[Callable[[], None] | None]"
 
 
 class LoopThread:
-    """Runs from the first `ready` until `stop`. It does not refer to its owner, which may be dropped.
+    """An event loop in a background thread, for a blocking client. It runs from the first `ready` until `stop`.
+
+    This object has no reference to its owner, so the owner can be garbage collected.
 
     Args:
-        resource: is open in the loop for that time.
-        kind, peer: what errors call the resource, and its address.
-        instead: what a coroutine should use.
+        resource: an asynchronous context manager, such as a channel, that stays entered while the loop runs.
+        kind: the resource's name in error messages, such as "channel".
+        peer: the resource's address, for error messages.
+        instead: the advice in the error that a caller gets if it blocks in a coroutine.
     """
 
     def __init__(self, resource: AbstractAsyncContextManager[object], kind: str, peer: str, instead: str) -> None:
         self._resource = resource
         self._kind, self._peer, self._instead = kind, peer, instead
-        # Nobody may wait while holding it: if it is older than gevent's patches, that would stop all greenlets.
+        # Never wait while holding this lock: if it was created before gevent's patches, all greenlets would stop.
         self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
@@ -77,7 +80,10 @@ class LoopThread:
             self._loop = self._loop or loop_without_thread()
 
     def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
-        """Run a coroutine on the loop, in a copy of the caller's context. It is scheduled before any later `stop`."""
+        """Run the coroutine that `begin` returns on the loop, in a copy of the caller's context.
+
+        The coroutine is scheduled before any later `stop`.
+        """
         with self._lock:
             if self.is_closed or self._loop is None:
                 raise self.closed_error()
@@ -132,9 +138,13 @@ class LoopThread:
 def result_of(
     future: concurrent.futures.Future[_Result], closed: Callable[[], Exception], jobs: Jobs | None = None
 ) -> _Result:
-    """Wait for a call, and run the jobs meanwhile. Any exception here, such as KeyboardInterrupt, cancels the call.
+    """Block until a call's future is done, and return its result.
 
-    closed: returns the error for a call that the end of the loop has cancelled.
+    Any exception during the wait, such as KeyboardInterrupt, cancels the call.
+
+    Args:
+        closed: returns the error to raise if the end of the loop has cancelled the call.
+        jobs: a queue of functions that this thread runs while it waits.
     """
     try:
         if jobs is not None:
@@ -161,13 +171,22 @@ def _next_job(jobs: Jobs) -> Callable[[], None] | None:
 
 
 def refuse_coroutines(instead: str) -> None:
-    """Raise ConfigurationError if this thread runs an event loop. instead: what to do."""
+    """Raise ConfigurationError if this thread runs an event loop.
+
+    Args:
+        instead: the advice in the error's message.
+    """
     loop = running_loop()  # under gevent, it may be that of another greenlet
     if loop is not None and getattr(loop, THREAD_ID, None) in (None, threading.get_ident()):
         raise ConfigurationError(f"a blocking call in a coroutine would stop its event loop: {instead}")
 
 
 def refuse_fork(pid: int, kind: str) -> None:
-    """Raise ConfigurationError unless this is the process that has opened something of this kind."""
+    """Raise ConfigurationError if this process is a forked child of the process that has opened a resource.
+
+    Args:
+        pid: the process that has opened the resource.
+        kind: the resource's name in the error's message, such as "channel".
+    """
     if pid != os.getpid():
         raise ConfigurationError(f"this {kind} was opened by process {pid} before a fork: make another after it")

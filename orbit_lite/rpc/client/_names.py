@@ -25,7 +25,11 @@ KEPT_TIME = 150.0
 
 
 class SocketAddress(NamedTuple):
-    """An address of a name. target: the argument of `socket.connect`, which begins with the host."""
+    """One address of a host name.
+
+    Attributes:
+        target: the argument of `socket.connect`, which begins with the host.
+    """
 
     family: int
     target: tuple[Any, ...]
@@ -39,7 +43,7 @@ async def _look_up(host: str | None, port: int | None) -> Sequence[tuple[Any, ..
 
 
 class _Lookup:
-    """A lookup that no caller has got the result of. Its timer keeps it in `_lookups`."""
+    """A DNS lookup whose result no caller has taken yet. Its timer keeps it alive in the weak dict `_lookups`."""
 
     def __init__(self, key: object, host: str | None, port: int | None) -> None:
         loop = asyncio.get_running_loop()
@@ -117,7 +121,7 @@ async def connect_to_any(addresses: Sequence[SocketAddress]) -> socket.socket:
 
 
 def _alternate_families(addresses: Sequence[SocketAddress]) -> list[SocketAddress]:
-    """Let IPv6 and IPv4 take turns, since a whole family may be unreachable."""
+    """Order the addresses so that IPv6 and IPv4 alternate, since a whole family may be unreachable."""
     preferred = [address for address in addresses if address.family == addresses[0].family]
     others = [address for address in addresses if address.family != addresses[0].family]
     return [address for pair in zip_longest(preferred, others) for address in pair if address is not None]

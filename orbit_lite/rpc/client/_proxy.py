@@ -13,7 +13,12 @@ from orbit_lite.rpc.endpoint import Endpoint
 
 
 class Proxy:
-    """A proxy. source: the argument or variable that has the URL. direct: the hosts that need no proxy."""
+    """An HTTP proxy through which a client tunnels its connections.
+
+    Args:
+        source: the name of the argument or environment variable that has set the URL, for error messages.
+        direct: the hosts that need no proxy, in the format of `no_proxy`.
+    """
 
     def __init__(self, url: str, source: str, direct: str) -> None:
         login, _, address = url.removeprefix("http://").removesuffix("/").rpartition("@")
@@ -38,7 +43,10 @@ class Proxy:
 
 
 def proxy_of(given: str | bool | None, environment: Mapping[str, str]) -> Proxy | None:
-    """Return the proxy for an argument `proxy`; see `Channel`. Raises ConfigurationError."""
+    """Return the proxy that a channel's argument `proxy` or the environment selects, or None.
+
+    `Channel` describes the argument's values. Raises ConfigurationError for a malformed URL.
+    """
     if given is False:
         return None
     if given is None or given is True:

@@ -1,4 +1,6 @@
-"""Admit the calls to one endpoint, as `breaker` and `limit` decide, and report what these two do.
+"""Protect a failing or overloaded endpoint: apply its circuit breaker and its concurrency limit to each call.
+
+The modules `breaker` and `limit` decide. This module carries their decisions out, and reports them in logs and metrics.
 
 An open breaker refuses calls. Unary calls above the limit wait in line, so a burst takes longer but loses nothing. They
 wait for half of their timeout at most: under lasting overload, the server would otherwise get only calls that expire
@@ -52,7 +54,7 @@ class Admission:
         self._refused = {"open": 0, "limit": 0}
 
     def share(self, now: float) -> float:
-        """Return the fraction of its usual calls that the endpoint should get; 0 = it refuses them."""
+        """Return the fraction of its usual calls that a balancer should give the endpoint; 0 if calls are refused."""
         share = self.breaker.share(now)
         return share * _LAST_RESORT if self.is_active and not self._has_room(now) else share
 
@@ -68,7 +70,13 @@ class Admission:
         return True
 
     async def admit(self, deadline: float, *, is_unary: bool) -> None:
-        """Let a call begin; `release` a unary one at its end. Raises BreakerOpen, LoadShed and OverloadedError."""
+        """Wait until a call may begin. Raises BreakerOpen, LoadShed and OverloadedError.
+
+        The caller must call `release` at the end of a unary call.
+
+        Args:
+            deadline: the call's deadline in monotonic seconds, or inf.
+        """
         now = monotonic()
         if not self.breaker.admit(now):
             self._refused["open"] += 1
@@ -101,7 +109,7 @@ class Admission:
             raise
 
     def release(self) -> None:
-        """End a unary call that was admitted."""
+        """Free the place that an admitted unary call has held under the concurrency limit."""
         self.limit.in_flight -= 1
         if self.line:
             self._advance()
@@ -121,7 +129,12 @@ class Admission:
             self._timer = loop.call_later(self.limit.doubles_at - now, self._advance, True, context=Context())
 
     def succeeded(self, started: float, *, is_limited: bool = False) -> None:
-        """Note a call that the endpoint has served. is_limited: it counts against the limit."""
+        """Record a call that the endpoint has served.
+
+        Args:
+            started: when the call began, in monotonic seconds.
+            is_limited: whether the call counts against the concurrency limit.
+        """
         now, breaker = monotonic(), self.breaker
         was_open = breaker.is_open
         breaker.succeeded(started, now)
@@ -132,7 +145,13 @@ class Admission:
         self.is_active = breaker.failures > 0 or self.limit.is_active
 
     def failed(self, error: OrbitError, started: float, *, calls: int, was_answered: bool) -> None:
-        """Note a call that was sent and failed. calls: those in flight. was_answered: the endpoint sent the error."""
+        """Record a call that was sent and has failed.
+
+        Args:
+            started: when the call began, in monotonic seconds.
+            calls: the number of calls in flight to the endpoint.
+            was_answered: whether the endpoint itself sent the error.
+        """
         breaker = self.breaker
         if was_shed(error):
             self.limit.overloaded(started, monotonic(), calls)
@@ -148,7 +167,7 @@ class Admission:
             self.succeeded(started)
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the refusals, and the limit while there is one."""
+        """Yield metrics: the numbers of refused calls, and the concurrency limit while one is in force."""
         for reason, count in self._refused.items():
             yield Sample("orbit_breaker_refused_total", count, {"endpoint": self._url, "reason": reason})
         self.limit.has_room(monotonic())  # lifts a limit that has expired

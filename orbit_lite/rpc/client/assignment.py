@@ -16,7 +16,8 @@ ends. A call gets a connection at once or waits in line. The rules:
 - After a failure, `redial` sets the time of the next dial. A failed dial fails the waiting calls, unless an open
   connection or another dial can still serve them.
 
-After each call of a method, the caller does what has become due: see `granted`, `closing`, `dial_due`.
+The methods of `Assignment` only record decisions. After each method, its caller must wake the waiters in `granted`,
+close the connections in `closing`, and dial as `dial_due` says.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ MAX_WAITING = 10_000
 
 @dataclass(slots=True, eq=False)
 class Slot:
-    """One connection. Times are monotonic seconds."""
+    """One connection of a pool, with its number of calls and its statistics. Times are monotonic seconds."""
 
     connection: Connection
     has_to_last: float
@@ -65,7 +66,12 @@ class Slot:
 
 @dataclass(slots=True, eq=False)
 class Waiter:
-    """A call in line. slot: its connection, once it has one."""
+    """A call that waits for a connection.
+
+    Attributes:
+        avoid: the connection on which the call has failed before.
+        slot: the call's connection, once it has got one.
+    """
 
     avoid: Slot | None = None
     slot: Slot | None = None
@@ -73,7 +79,7 @@ class Waiter:
 
 @dataclass(frozen=True, slots=True)
 class Postponed:
-    """No connection is available within the caller's patience: the next dial begins in `delay` seconds."""
+    """The answer to a call that cannot wait for a connection, because the next dial begins only in `delay` seconds."""
 
     delay: float
 
@@ -103,11 +109,18 @@ class Assignment:
     def ask(
         self, now: float, *, avoid: Slot | None = None, patience: float = float("inf")
     ) -> Slot | Waiter | Postponed:
-        """Begin a call. Return its connection, to give back by `ended`, or its place in line, to give up by `leave`.
+        """Find a connection for a new call.
 
-        avoid: the connection on which the call failed before, used only if there is no other. patience: seconds that
-        the caller may wait before a dial begins; beyond that, return Postponed. Raises OverloadedError if too many
-        wait.
+        Args:
+            avoid: the connection on which the call has failed before. It is used only if there is no other.
+            patience: the seconds that the caller may wait before a dial begins.
+
+        Returns:
+            A `Slot`, which the caller gives back by `ended`. Or a `Waiter`, the call's place in line, which the caller
+            gives up by `leave`. Or `Postponed` if the next dial begins later than `patience` allows.
+
+        Raises:
+            OverloadedError: too many calls wait already.
         """
         self.retire(now, self.config.max_idle)
         self._grant(now)
@@ -123,7 +136,10 @@ class Assignment:
         return waiter
 
     def take_only(self, now: float) -> Slot | None:
-        """Begin a call on the only connection, if there is just one and it is far from full. Nothing becomes due."""
+        """Fast path: assign a call to the endpoint's only connection, if that has ample room. Otherwise return None.
+
+        This leaves no work for the caller in `granted`, `closing` or `dial_due`.
+        """
         if len(self.slots) != 1 or self.waiting:
             return None
         slot = self.slots[0]
@@ -139,14 +155,14 @@ class Assignment:
         return slot
 
     def take(self, now: float) -> Slot | None:
-        """Begin a call like `ask`, but return None if it would have to wait."""
+        """Assign a call to the best open connection, or return None if the call would have to wait."""
         self.retire(now, self.config.max_idle)
         if self.waiting or (slot := self._best(now, None)) is None:
             return None
         return self._take(slot, now)
 
     def leave(self, waiter: Waiter, now: float) -> None:
-        """Stop waiting. If the waiter has got a connection meanwhile, the next one gets it."""
+        """Remove a waiter from the line. If it has got a connection meanwhile, the next waiter gets that connection."""
         if waiter.slot is not None:
             slot, waiter.slot = waiter.slot, None
             self.ended(slot, now)
@@ -154,7 +170,10 @@ class Assignment:
             self.waiting.remove(waiter)
 
     def ended(self, slot: Slot, now: float) -> bool:
-        """End a call of the slot. Return False if nothing has become due."""
+        """Record that a call on this connection has ended.
+
+        Return whether the caller may now have work to do: see `granted`, `closing` and `dial_due`.
+        """
         slot.calls -= 1
         slot.last_used = now
         if not (self.waiting or slot.is_retiring or now >= slot.retires) and not slot.connection.has_left:
@@ -187,7 +206,11 @@ class Assignment:
         self.dials += 1
 
     def opened(self, connection: Connection, now: float, draw: float) -> Slot:
-        """Add the new connection of a successful dial, and return its slot. draw: random number in 0..1."""
+        """Add the new connection of a successful dial, and return its slot.
+
+        Args:
+            draw: a random number from 0 to 1, for jitter.
+        """
         self.dials -= 1
         self._note_stability(now)
         retires = now + self.config.max_age * (1.0 + AGE_JITTER * (2.0 * draw - 1.0))
@@ -197,7 +220,11 @@ class Assignment:
         return slot
 
     def dial_failed(self, now: float, draw: float) -> list[Waiter]:
-        """Note a failed dial, which delays the next one. Return the waiters that fail with it. draw: random in 0..1."""
+        """Record a failed dial, which delays the next dial. Return the waiting calls that must fail with it.
+
+        Args:
+            draw: a random number from 0 to 1, for jitter.
+        """
         self.dials -= 1
         self._note_stability(now)
         self.redial.failed(now, draw)
@@ -259,7 +286,7 @@ class Assignment:
                 yield slot
 
     def _hard_limit(self, slot: Slot) -> int:
-        """Return how many calls the peer allows at once. If none, one call waits there, in case that changes."""
+        """Return how many calls the peer allows at once. For a limit of 0 return 1: a call waits for a change."""
         limit = slot.connection.stream_limit
         return self.config.soft_stream_limit if limit is None else max(1, limit)
 

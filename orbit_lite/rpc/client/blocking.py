@@ -391,7 +391,7 @@ class Replies(Iterator[R], Generic[R]):
 
 
 class _Watched:
-    """Forwards one call of a stub to the channel, and keeps the call, which the stub does not expose."""
+    """Wraps a channel for one call of a stub, to get hold of the `ClientCall`, which the stub does not expose."""
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
@@ -404,10 +404,10 @@ class _Watched:
 
 
 async def _pump(replies: AsyncGenerator[R, None], outbox: ToThread[R], watched: _Watched) -> None:
-    """Read a call's replies until it ends. Cancelling this cancels the call at once.
+    """Move a call's replies into the queue for the calling thread. Cancelling this coroutine cancels the call at once.
 
-    Closing the generator is not enough: it holds an inner one of betterproto's, which only the garbage collector
-    closes.
+    Closing the generator would not be enough: it holds an inner generator of betterproto's, which only the garbage
+    collector closes.
     """
     try:
         async for reply in replies:
@@ -422,7 +422,7 @@ async def _pump(replies: AsyncGenerator[R, None], outbox: ToThread[R], watched: 
 
 
 def _feed(requests: Iterable[object], inbox: FromThread[object]) -> None:
-    """Hand requests over until there are no more, or the call has ended."""
+    """Pass the requests to the event loop until there are no more, or the call has ended."""
     for request in requests:
         if not inbox.put(request):
             return
@@ -435,7 +435,7 @@ def _feed_beside(
     outbox: ToThread[Any],
     future: concurrent.futures.Future[None],
 ) -> None:
-    """Do the same as `_feed` in a thread of the call. If the iterable raises, the call fails with that error."""
+    """Pass the requests to the event loop from an extra thread. An error of the iterable fails the call."""
     try:
         _feed(requests, inbox)
     except BaseException as error:  # the caller gets it

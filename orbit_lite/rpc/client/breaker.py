@@ -48,7 +48,10 @@ def is_fault(error: OrbitError, config: BreakerConfig) -> bool:
 
 
 class Breaker:
-    """Counts failures in a row. `started` is always the time at which a call began, `draw` a random number in 0..1."""
+    """A circuit breaker, which opens after several failures in a row.
+
+    In its methods, `started` is the time at which a call began, and `draw` is a random number from 0 to 1.
+    """
 
     __slots__ = ("_config", "_failed_at", "_lapses_at", "_streak", "failures", "is_open", "probe_at", "recovered_at")
 
@@ -66,7 +69,7 @@ class Breaker:
         self._streak = 0  # openings without a full recovery between them
 
     def state(self, now: float) -> BreakerState:
-        """Return the state."""
+        """Return the breaker's state at the time `now`."""
         if self.is_open:
             return BreakerState.OPEN if now < self.probe_at and self._lapses_at == inf else BreakerState.HALF_OPEN
         return BreakerState.RECOVERING if now < self.recovered_at else BreakerState.CLOSED
@@ -108,7 +111,11 @@ class Breaker:
                 self.open(now, draw)
 
     def open(self, now: float, draw: float, *, at_least: float = 0.0) -> None:
-        """Admit no calls for a while. at_least: seconds."""
+        """Open the breaker, so that it admits no calls for a while.
+
+        Args:
+            at_least: the shortest time to stay open, in seconds.
+        """
         if self.state(now) is not BreakerState.OPEN:
             self._streak = self._streak + 1 if self.is_open or now < self.recovered_at else 1
             backoff = Backoff(self._config.open_time, self._config.max_open_time, growth=2.0, high=1.0)

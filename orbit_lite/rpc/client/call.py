@@ -64,7 +64,7 @@ async def each(messages: Iterable[Q]) -> AsyncIterator[Q]:
 
 
 def is_ready_made(messages: object) -> bool:
-    """Return whether no code of the program runs to make the next message: they come from a list or a tuple."""
+    """Return whether the messages come from a list or a tuple, so that no user code runs between them."""
     return type(messages) in _READY_MADE
 
 
@@ -101,8 +101,8 @@ class ClientCall(Generic[Q, R]):
     ) -> None:
         self.method = method
         self._attempts = _attempts  # of a channel that retries
-        self._make_attempts = _make_attempts  # makes them at the first failure instead, which most calls never have
-        self._metadata = metadata  # without the changes of interceptors, which make them again for a retry
+        self._make_attempts = _make_attempts  # creates `_attempts` at the first failure; most calls have none
+        self._metadata = metadata  # without the changes of interceptors, which run again for a retry
         self._stream = self._make_stream(caller, method, metadata, deadline)
         self._kept: list[Framed] = []  # the requests that were sent, until the call is committed
         self._request = UNSENT
@@ -155,7 +155,7 @@ class ClientCall(Generic[Q, R]):
         """The server, once the call was sent."""
         return self._stream.link.peer if self._stream.is_open else None
 
-    # A call with one request that succeeds uses none of these.
+    # These objects are created on first use, since a successful call with one request needs none of them.
 
     @cached_property
     def _framer(self) -> Callable[[object], Framed]:
@@ -179,19 +179,26 @@ class ClientCall(Generic[Q, R]):
     async def send_request(self, *, end: bool = False) -> None:
         """Open the call now instead of with the first message: dial if necessary, and send the request's headers.
 
-        end: no message follows; for an empty request stream.
+        Args:
+            end: no message follows. Use this for an empty request stream.
         """
         async with self._sending:
             await self._send(b"", end=end and self._request is UNSENT)
 
     async def send_message(self, message: Q, *, end: bool = False) -> None:
-        """Send a message; wait if the peer's flow control requires it. end: this is the last message.
+        """Send a message; wait if the peer's flow control requires it.
 
-        A message of a request stream has left this process when this returns, whatever the caller does next.
+        A message of a request stream has left this process when this returns, whatever the caller does next. Once the
+        server has ended the call with OK, messages are dropped.
 
-        Raises SerializationError if the message cannot be encoded, and ResourceExhausted above the size limit. Nothing
-        of it is sent then, and the call continues. Once the server has ended the call with OK, messages are dropped. In
-        tasks other than the call's own this also raises Cancelled, so that they stop.
+        Args:
+            end: this is the last message.
+
+        Raises:
+            SerializationError: the message cannot be encoded. Nothing of it is sent, and the call continues.
+            ResourceExhausted: the message exceeds the size limit. Nothing of it is sent, and the call continues.
+            Cancelled: the server has ended the call with OK, and the sender is not the task that has entered the call.
+                This makes such a task stop.
         """
         framed = self._frame(message)
         if self._request is UNSENT and not self.method.client_streaming and self._stream.send_at_once(framed):
@@ -234,7 +241,7 @@ class ClientCall(Generic[Q, R]):
             await self._send(b"", end=True)
 
     def _send_alone(self, framed: Framed) -> bool:
-        """Give a stream's message to the transport, or return False if it has to wait for room or for a turn."""
+        """Write a stream's message at once. Return False if it must wait for flow control, or let other tasks run."""
         link = self._direct
         if link is None or link.turns <= 0 or not link.send_now(framed, is_alone=True):
             return False
@@ -244,7 +251,11 @@ class ClientCall(Generic[Q, R]):
         return True
 
     def _send_with_next(self, framed: Framed, is_last: bool = False) -> bool:
-        """Like `_send_alone`, but the message leaves with the next one. is_last: it leaves now, and needs no turn."""
+        """Buffer a stream's message, to be written with the next message. Return False if it has to wait.
+
+        Args:
+            is_last: write the message now, even if other tasks are due to run.
+        """
         if self._direct is None or not self._direct.send_now(framed, is_last):
             return False
         if self._binding is TENTATIVE:
@@ -252,15 +263,18 @@ class ClientCall(Generic[Q, R]):
         return True
 
     def _send_now(self, message: Q) -> bool:
-        """Send a stream's message at once, or return False: use `send_message` then. Raises as that does."""
+        """Send a stream's message if that needs no wait, and return whether it was sent. Raises like `send_message`."""
         return self._direct is not None and self._send_with_next(self._frame(message), is_last=True)
 
     def _send_if_room(self, message: Q) -> bool:
-        """Like `_send_now`, but the message leaves together with the next one, which must be ready."""
+        """Buffer a stream's message, to be written with the next message. Return False if it has to wait.
+
+        The caller must have the next message ready.
+        """
         return self._direct is not None and self._direct.turns > 0 and self._send_with_next(self._frame(message))
 
     async def _send_in_turn(self, framed: Framed, *, end: bool = False) -> None:
-        """Send a message after those of other tasks, however long it has to wait."""
+        """Send a message after the messages of other tasks, however long it has to wait."""
         self._watch_sender()
         async with self._sending:
             if self._request is SENT:
@@ -268,7 +282,7 @@ class ClientCall(Generic[Q, R]):
             await self._send(framed, end=end or not self.method.client_streaming)
 
     async def _send(self, framed: Framed, *, end: bool) -> None:
-        """Do what `ClientStream.send` does, on as many streams as it takes. The caller holds `_sending`."""
+        """Send a message, and repeat that on a new stream after a resend or retry. The caller holds `_sending`."""
         if self._request is UNSENT:
             self._request = SENDING
         self._direct = None
@@ -289,7 +303,7 @@ class ClientCall(Generic[Q, R]):
             self._direct = None if self._request is SENT else link
 
     def _keep(self, framed: Framed) -> None:
-        """Keep a request that was sent, or commit the call if its requests have become too large."""
+        """Keep a sent request for a possible retry. If the kept requests grow too large, rule out retries instead."""
         self._kept.append(framed)
         self._kept_bytes += len(framed)
         if self._kept_bytes > _KEPT_BYTES and self.method.client_streaming:
@@ -305,7 +319,7 @@ class ClientCall(Generic[Q, R]):
             raise self._unsent(error) from error.__cause__
 
     def _unsent(self, error: OrbitError) -> OrbitError:
-        """Complete the error of a message that was not sent, though earlier ones may have been."""
+        """Complete the error for an unsent message. The call may have run if earlier messages were sent."""
         if self._request is not UNSENT and (self._kept or self._is_committed):
             error.executed = Executed.MAYBE
         return self._stream.located(error)
@@ -385,7 +399,7 @@ class ClientCall(Generic[Q, R]):
         return message
 
     def _note_received(self) -> None:
-        """Commit the call, since the caller gets a part of the response."""
+        """Rule out further attempts, since the caller now gets a part of the response."""
         if self._attempts is not None and self._binding is not RECEIVING:
             self._attempts.succeeded()
         self._binding = RECEIVING
@@ -409,7 +423,7 @@ class ClientCall(Generic[Q, R]):
         self._kept = []
 
     async def _persist(self, operation: Callable[[ClientStream[R]], Awaitable[T]]) -> T:
-        """Return the result of an operation on the call's stream, or on the streams that replace it."""
+        """Run an operation on the call's stream. If the stream fails and is replaced, repeat it on the new stream."""
         if self._request is UNSENT:
             self._stream.raise_if_failed()
             if not self.method.client_streaming:

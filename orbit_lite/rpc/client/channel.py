@@ -59,7 +59,7 @@ class _DialFailed(ConnectError, OSError):
 
 
 class _DialRefused(_DialFailed, ConnectionRefusedError):
-    """The same, if nothing listens at the address."""
+    """The error of a dial to an address at which nothing listens. It is also a ConnectionRefusedError."""
 
 
 _DialFailed.__name__ = _DialRefused.__name__ = ConnectError.__name__  # for logs, and for programs that compare it
@@ -170,7 +170,7 @@ class Channel(CallMethods):
 
     @property
     def __dispatch__(self) -> Any:
-        """Where `grpclib.events.listen` adds a listener."""
+        """The event dispatcher to which `grpclib.events.listen` adds a listener."""
         if self._events is None:
             self._extend(None, None)
         return self._events
@@ -213,27 +213,35 @@ class Channel(CallMethods):
     def ask(
         self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
     ) -> Coroutine[Any, Any, R]:
-        """Do the same as `unary_unary`, with the results of `target.method` and `as_metadata`, to save time."""
+        """Make a unary call and return its reply. This is a faster `unary_unary` for callers that prepare arguments.
+
+        Args:
+            method: a result of `target.method`.
+            metadata: a result of `as_metadata`.
+        """
         if (tracing := self.target.tracing) is not None and tracing.wants():
             return tracing.call(reply_of, self, method, request, timeout, metadata)
         return reply_of(self, method, request, timeout, metadata)
 
     def open_at_once(self, headers: Headers, data: Framed, now: float, expires: float) -> Exchange | None:
-        """Send a whole request, or return None if that would have to wait. For calls only."""
+        """Send a whole request, or return None if that would have to wait. Only the library's calls use this."""
         connection = self._connection
         return (
             None if connection is None else connection.open_at_once(headers, data, expires, self.target.max_reply_size)
         )
 
     def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
-        """Do nothing: a channel keeps no statistics. For calls only."""
+        """Do nothing at the end of a unary call, since a channel keeps no statistics. Only the library uses this."""
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Channel:
-        """Return this channel, which needs no state for each call. For calls only."""
+        """Return this channel, which needs no separate object for each call. Only the library's calls use this."""
         return self
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream:
-        """Open a stream; dial if necessary. For calls only. Raises ConnectError and ConnectionEnded."""
+        """Open an HTTP/2 stream, and dial if necessary. Raises ConnectError and ConnectionEnded.
+
+        Only the library's calls use this.
+        """
         if self._connection is not None and self._connection.has_left:  # it belongs to the parent of this process
             self._left(self._connection)
         connection = self._connection or await self._next_connection()
@@ -284,7 +292,10 @@ class Channel(CallMethods):
     __connect__ = connect  # grpclib's name
 
     async def _next_connection(self) -> Connection:
-        """Dial when it is time. If the server could not be reached, calls fail at once; otherwise they wait."""
+        """Return a new connection, once the delay before the next dial has passed.
+
+        If the last dial did not reach the server, this raises ConnectError instead of waiting for that delay.
+        """
         wait = self._redial.next_dial - asyncio.get_running_loop().time()
         patience = self.config.connect_timeout if self._is_reachable else 0.0
         if wait > patience and self._dialling is None and not self._closed:
@@ -292,7 +303,11 @@ class Channel(CallMethods):
         return await self._connect(wait)
 
     async def _connect(self, delay: float = 0.0) -> Connection:
-        """Dial once for all waiting calls, even if some of them give up. delay: seconds before the dial begins."""
+        """Return a new connection. All waiting calls share one dial, which goes on even if some of them give up.
+
+        Args:
+            delay: the seconds before the dial begins.
+        """
         if self._closed:
             raise self._closed_error()
         if self._dialling is None:

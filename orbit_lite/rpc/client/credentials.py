@@ -22,8 +22,12 @@ _MOST_WARNED = 10_000
 class Credentials:
     """The credentials of a pool or a channel, for all its connections and calls.
 
-    ssl: for endpoints with TLS; None = trust the system's certificate authorities. metadata: sent with every call.
-    proxy: see `Channel`. Raises MetadataError and ConfigurationError.
+    Raises MetadataError for invalid metadata, and ConfigurationError for an invalid proxy.
+
+    Args:
+        ssl: for endpoints with TLS. None trusts the system's certificate authorities.
+        metadata: is sent with every call.
+        proxy: the HTTP proxy, as for `Channel`.
     """
 
     def __init__(
@@ -40,11 +44,14 @@ class Credentials:
         self._proxy = proxy_of(proxy, os.environ)
 
     def proxy_for(self, endpoint: Endpoint) -> Proxy | None:
-        """Return the proxy on the way to a server, if there is one. It also looks up the server's name."""
+        """Return the HTTP proxy for a server, or None. With a proxy, the proxy resolves the server's name."""
         return self._proxy if self._proxy is not None and self._proxy.is_for(endpoint) else None
 
     def endpoint(self, text: str) -> Endpoint:
-        """Parse an address for a pool, which does not encrypt `HOST:PORT`, but warns once. Raises ParseError."""
+        """Parse an address for a pool. Raises ParseError.
+
+        A `HOST:PORT` without a scheme is not encrypted. If the pool has `ssl`, this warns once for each address.
+        """
         endpoint = self._parse(text)
         if self._lacks_scheme(text, endpoint) and endpoint not in self._warned:
             if len(self._warned) >= _MOST_WARNED:
@@ -55,7 +62,7 @@ class Credentials:
         return endpoint
 
     def member(self, text: str) -> Endpoint:
-        """Parse an address of the one service for which the credentials were given. `HOST:PORT` has TLS then, too."""
+        """Parse an address for a channel or a balanced channel. With `ssl`, a `HOST:PORT` without a scheme gets TLS."""
         endpoint = self._parse(text)
         return replace(endpoint, tls=True) if self._lacks_scheme(text, endpoint) else endpoint
 

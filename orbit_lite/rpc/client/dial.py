@@ -58,7 +58,7 @@ class Dialer:
         self.endpoint = endpoint
         #: The open connections, each with the function that cancels its `before_close`.
         self.connections: dict[Connection, Callable[[], object]] = {}
-        #: See `Connection`.
+        #: Called when calls have waited so long for the server that it gets a PING.
         self.on_quiet: Callable[[], None] | None = None
         #: The name that TLS asks for and verifies, if not the endpoint's.
         self.server_hostname: str | None = None
@@ -72,10 +72,10 @@ class Dialer:
         self._keep_alive = config.keep_alive_interval
 
     async def dial(self, on_leave: OnLeave | None = None) -> Connection:
-        """Return a new connection that is ready for calls.
+        """Return a new connection that is ready for calls. Raises ConnectError, after connect_timeout at the latest.
 
-        on_leave: called with the connection when it takes no more calls. Raises ConnectError, after connect_timeout at
-        the latest.
+        Args:
+            on_leave: called with the connection when it takes no more calls.
         """
         limit = self._config.connect_timeout
         connection: Connection | None = None
@@ -144,7 +144,7 @@ class Dialer:
         return protocol
 
     def make(self, on_leave: OnLeave | None = None) -> Connection:
-        """Return a connection without a transport."""
+        """Create a `Connection` that is not attached to a socket yet. This is the protocol factory for asyncio."""
         return Connection(
             _settings(self._config, self._keep_alive, self.http2),
             load=self.load,
@@ -186,7 +186,11 @@ class Dialer:
             self._aborts[connection] = connection.loop.call_later(CLOSE_GRACE, connection.abort)
 
     def give_up(self, reason: str, is_refused: Callable[[Peer], bool] = lambda _: True) -> None:
-        """Drop every connection, or those to some peers, without waiting for the peer. The next call dials again."""
+        """Abort connections without waiting for their peers. The next call dials again.
+
+        Args:
+            is_refused: selects the peers whose connections are aborted. By default it selects all.
+        """
         for connection in list(self.connections):
             if is_refused(connection.peer):
                 connection.give_up(reason)
@@ -197,13 +201,13 @@ class Dialer:
             self.end(connection, reason)
 
     async def wait_closed(self) -> None:
-        """Wait until closed connections are gone."""
+        """Wait until the sockets of all connections are closed."""
         for connection in list(self.connections):
             await connection.wait_closed()
 
 
 def budget_of(config: TransportConfig) -> Load:
-    """Return a new budget for the replies that a channel or a pool has not read."""
+    """Return a new memory budget for the replies that a channel or a pool has received but not read."""
     return Load(config.max_waiting, "the client's max_waiting")
 
 

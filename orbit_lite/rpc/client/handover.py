@@ -162,7 +162,7 @@ def loop_without_thread() -> asyncio.AbstractEventLoop:
 
 
 def run_loop_without_thread() -> bool:
-    """Run that loop for a moment. Return False if there is none, so that the caller has to block."""
+    """Run the loop of `loop_without_thread` for a moment. Return False if there is none: the caller must block then."""
     if not _without_thread:
         return False
     with _turn_lock:
@@ -171,7 +171,10 @@ def run_loop_without_thread() -> bool:
 
 
 def _wait(changed: threading.Condition) -> None:
-    """Wait for a change, or run the loop without a thread in place of that. The caller holds the condition once."""
+    """Wait until the condition is notified. If a loop without a thread exists, run that loop for a moment instead.
+
+    The caller must hold the condition's lock exactly once.
+    """
     if not _without_thread:
         changed.wait(PATIENCE)
         return

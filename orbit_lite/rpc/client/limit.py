@@ -25,7 +25,11 @@ WINDOW = 20
 
 
 class ConcurrencyLimit:
-    """tolerance: the multiple of the best latency that means overload; None = latency is ignored."""
+    """The adaptive limit of concurrent unary calls to one endpoint.
+
+    Args:
+        tolerance: the multiple of the best latency that counts as overload. None ignores latency.
+    """
 
     __slots__ = ("_best", "_cut_at", "_latencies", "_tolerance", "doubles_at", "in_flight", "value")
 
@@ -42,7 +46,7 @@ class ConcurrencyLimit:
 
     @property
     def is_active(self) -> bool:
-        """Whether it needs to hear of calls that succeed."""
+        """Whether the caller must report successful calls: a limit is in force, or latency is watched."""
         return self.value < inf or self._tolerance is not None
 
     def has_room(self, now: float) -> bool:
@@ -56,7 +60,12 @@ class ConcurrencyLimit:
         return self.in_flight + 1 <= self.value
 
     def overloaded(self, started: float, now: float, calls: int) -> None:
-        """Lower the limit, once for all calls that were in flight together. calls: those in flight now."""
+        """Halve the limit after a sign of overload. Calls that were in flight together halve it only once.
+
+        Args:
+            started: when the call that has shown the overload began.
+            calls: the number of calls in flight now.
+        """
         self.doubles_at = now + STALL
         if started >= self._cut_at:
             self._cut_at = now

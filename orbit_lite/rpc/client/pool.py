@@ -98,7 +98,7 @@ class ConnectionPool:
         #: Called with the URL of an endpoint when a call waits for a connection, or has heard nothing for a second.
         self._on_quiet: Callable[[str], None] = lambda _: None
         self._load = budget_of(self.config)
-        #: Returns metadata for all calls to an endpoint, and is told whether the endpoint is new to the pool.
+        #: Returns metadata for all calls to an endpoint. Its second argument is whether the endpoint is new here.
         self._metadata_for: Callable[[Endpoint, bool], Metadata] = lambda _, __: NOTHING
         self._breaker = breaker or BreakerConfig()
         self._interceptors = tuple(interceptors)
@@ -152,7 +152,7 @@ class ConnectionPool:
         return channel
 
     def _for_streams(self) -> ConnectionPool:
-        """Return a pool for streams that never end, so that they take no places from calls. It ends with this one."""
+        """Return a second pool for endless streams, so that they do not crowd out calls. It closes with this pool."""
         if self._streams is None:
             config = replace(self.config, max_connections_per_endpoint=1000)
             streams = self._streams = ConnectionPool(config, pool=self.pool_config, breaker=self._breaker, proxy=False)
@@ -163,7 +163,7 @@ class ConnectionPool:
         return self._streams
 
     def _renew_metadata(self) -> None:
-        """Ask `_metadata_for` again about all endpoints."""
+        """Recompute the metadata that calls to each endpoint carry, by calling `_metadata_for` again."""
         for known in self._endpoints.values():
             known.target._set_metadata(self._metadata_for(known.endpoint, False))
         if self._streams is not None:
@@ -220,7 +220,10 @@ class ConnectionPool:
         return known
 
     def hold(self, endpoint: Endpoint) -> PoolEndpoint:
-        """Return the state of an endpoint, for a balancer to observe. Raises ConnectError if the pool is closed."""
+        """Return the pool's state of an endpoint, created if necessary. Raises ConnectError if the pool is closed.
+
+        A balancer uses this to observe the endpoint.
+        """
         if (forgotten := self._forgotten.get(endpoint.url)) is not None:
             self._recall(forgotten)
         known = self._endpoints.get(endpoint.url)
@@ -254,7 +257,10 @@ class ConnectionPool:
                 self._forgotten_errors += known.stats.errors
 
     def _wanted(self, known: PoolEndpoint) -> None:
-        """Prepare for a call that needs a connection. Resume the upkeep that has ended with an earlier event loop."""
+        """Prepare for a call that needs a connection: restore its endpoint if the pool has forgotten it.
+
+        This also restarts the background tasks that have ended with an earlier event loop.
+        """
         self._recall(known)
         if self._cleaner is not None:
             self.start_background_tasks()
@@ -262,7 +268,7 @@ class ConnectionPool:
             self._start_dropper()
 
     def _recall(self, known: PoolEndpoint) -> None:
-        """Know an endpoint again if it was forgotten."""
+        """Put a forgotten endpoint back into the pool, with its statistics."""
         url = known.endpoint.url
         if url not in self._endpoints and self._forgotten.pop(url, None) is known:
             self._endpoints[url] = known
@@ -272,7 +278,7 @@ class ConnectionPool:
             known.target._set_metadata(self._metadata_for(known.endpoint, True))
 
     def let_go(self, known: PoolEndpoint) -> None:
-        """Close and forget an endpoint after its running calls, unless somebody else uses it."""
+        """Close and forget an endpoint after its running calls, unless a channel or balancer still uses it."""
         self._unwanted.add(known)
         self._start_dropper()
 
@@ -281,7 +287,10 @@ class ConnectionPool:
             self._dropper = cancel_before_close(self._tasks.spawn(self._drop_unwanted(), "drop endpoints"))
 
     def unpin(self, endpoint: str) -> None:
-        """`let_go` of an endpoint whose channels nobody uses any more. A new `channel` to it keeps it."""
+        """Declare that no channel to an endpoint is in use, so that the pool closes it after its running calls.
+
+        A new `channel` to the endpoint keeps it open.
+        """
         if self._streams is not None:
             self._streams.unpin(endpoint)
         if (known := self._endpoints.get(endpoint)) is not None:
@@ -299,9 +308,9 @@ class ConnectionPool:
                 self._unwanted.discard(known)
 
     def give_up(self, endpoint: str, reason: str) -> None:
-        """Drop the connections to an endpoint that is gone.
+        """Abort the connections to an endpoint that is known to be down.
 
-        Its running calls fail with ConnectionLost, and those that wait for a connection with ConnectError.
+        Its running calls fail with ConnectionLost. Calls that wait for a connection fail with ConnectError.
         """
         if (known := self._endpoints.get(endpoint)) is not None:
             known.refuse_waiting(reason)
@@ -310,7 +319,10 @@ class ConnectionPool:
             self._streams.give_up(endpoint, reason)
 
     def drop(self, is_refused: Callable[[Peer], bool]) -> None:
-        """Drop the connections to some peers, reserved ones too. Their running calls fail with ConnectionLost."""
+        """Abort the connections to the peers that `is_refused` selects, including those of reserved channels.
+
+        Their running calls fail with ConnectionLost.
+        """
         for dialer in [owner.dialer for owner in self._endpoints.values()] + [one.dialer for one in self._reserved]:
             dialer.give_up("the peer is not allowed any more", is_refused)
         if self._streams is not None:
@@ -326,7 +338,7 @@ class ConnectionPool:
     # ------------------------------------------------------------ statistics and upkeep
 
     async def get_stats(self) -> PoolStats:
-        """Return `stats`."""
+        """Return the current statistics of the pool and its endpoints, like the property `stats`."""
         return self.stats
 
     @property

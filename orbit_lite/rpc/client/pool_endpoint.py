@@ -63,7 +63,11 @@ class ConnectionStats:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointStats:
-    """Statistics of one endpoint. connections, open_streams: now. The others: since the pool knows it."""
+    """Statistics of one endpoint of a pool.
+
+    `connections` and `open_streams` are current values. The other numbers cover the time since the pool first used the
+    endpoint.
+    """
 
     endpoint: str
     connections: int = 0
@@ -166,10 +170,14 @@ class PoolEndpoint:
         return slot
 
     async def acquire(self, avoid: Slot | None = None, deadline: Deadline | None = None) -> Slot:
-        """Return a connection for one call. Give it back by `release`.
+        """Wait for a connection for one call, and return it. The caller gives it back by `release`.
 
-        deadline: the caller's. If the next dial begins too late for it, this raises ConnectError at once. The caller
-        must limit the wait itself. Raises ConnectError and OverloadedError.
+        Raises ConnectError and OverloadedError.
+
+        Args:
+            avoid: the connection on which the call has failed before. It is used only if there is no other.
+            deadline: the call's deadline. If the next dial begins after it, this raises ConnectError at once. It does
+                not limit the wait otherwise: the caller must do that.
         """
         if self._is_closed:
             raise self._closed_error()
@@ -212,7 +220,7 @@ class PoolEndpoint:
             del self._line[waiter], granted  # breaks the cycle between a failed future and its error
 
     def _first_without_stream(self) -> object:
-        """Return the call that has waited for longest, if the pool has or dials all connections that it may."""
+        """Return the call that has waited longest for a connection, or None if the pool may still open more."""
         assignment = self.assignment
         is_at_limit = len(assignment.slots) + assignment.dials >= assignment.max_connections
         return next(iter(self._line), None) if is_at_limit else None
@@ -223,7 +231,14 @@ class PoolEndpoint:
             self.carry_out()
 
     def ended(self, slot: Slot | None, status: Status | None, started: float, stats: MethodStats | None) -> None:
-        """Give back a call's connection, and count it; see `Caller.call_ended`. stats: None for streams."""
+        """Give back the connection of a call that has ended, and count the call in the statistics.
+
+        Args:
+            slot: None if the call got no connection.
+            status: None if the caller left before the call's end.
+            started: when the call began, in monotonic seconds.
+            stats: the statistics of the call's method. None for a stream.
+        """
         now = self.last_used = monotonic()
         if slot is not None:
             slot.requests += 1
@@ -249,14 +264,18 @@ class PoolEndpoint:
                 self._budget.succeeded()
 
     def retry_rules(self, path: str, *, idempotent: bool = False) -> RetryRules:
-        """Return how calls of a method are retried. idempotent: even if the settings do not list the method."""
+        """Return how calls of a method are retried.
+
+        Args:
+            idempotent: treat the method as idempotent even if the settings do not list it.
+        """
         is_idempotent = idempotent or path in self.policy.config.idempotent_methods
         return RetryRules(path, self.policy, self._budget, is_idempotent)
 
     # ------------------------------------------------------------ carrying out what was decided
 
     def carry_out(self) -> None:
-        """Do what has become due in `assignment`."""
+        """Act on the decisions of `assignment`: wake calls that have got a connection, close connections, and dial."""
         for waiter in self.assignment.granted:
             settle([self._line[waiter]], None)
         self.assignment.granted.clear()
@@ -313,7 +332,7 @@ class PoolEndpoint:
     # ------------------------------------------------------------ upkeep
 
     def is_unused(self, max_idle: float) -> bool:
-        """Return whether it has no connection, dial, call or balancer, and had no call for `max_idle` seconds."""
+        """Return whether the endpoint has no connection, dial, call or balancer, and was idle for `max_idle`."""
         has_connections = self.assignment.open_connections or self.dialer.connections  # those that close, too
         is_busy = has_connections or self.assignment.dials or self.open_calls or self.observers
         return not is_busy and monotonic() - self.last_used >= max_idle
@@ -324,7 +343,7 @@ class PoolEndpoint:
         self.carry_out()
 
     def refuse_waiting(self, reason: str) -> None:
-        """Fail the calls that wait for a connection. Until there is one again, others wait only for a moment."""
+        """Fail the calls that wait for a connection. Until a dial succeeds, new calls wait only for a moment."""
         self._gone = reason
         for waiter in self.assignment.abandon():
             settle([self._line[waiter]], ConnectError(reason, peer=self.endpoint.url))

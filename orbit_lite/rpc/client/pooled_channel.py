@@ -38,10 +38,13 @@ R = TypeVar("R")
 
 
 class PooledChannel(CallMethods):
-    """Sends each call on the least loaded connection, and counts it in the endpoint's statistics. Needs no `close`.
+    """A channel to one endpoint of a pool. It sends each call on the least loaded connection, and needs no `close`.
 
-    retry: retry calls that did not run or are idempotent. avoid: a connection on which a call has failed, used only if
-    there is no other.
+    Its calls count in the endpoint's statistics.
+
+    Args:
+        retry: whether to retry calls that did not run or are idempotent.
+        avoid: a connection on which a call has failed. It is used only if there is no other.
     """
 
     __slots__ = ("_endpoint", "_retry", "avoid", "is_committed", "last", "target")
@@ -93,7 +96,7 @@ class PooledChannel(CallMethods):
         return ClientCall(caller, method, metadata, deadline, _attempts=attempts, _make_attempts=make_attempts)
 
     def _attempts_of(self, method: Method, deadline: Deadline | None) -> PoolAttempts:
-        """Return the attempts of a call, of which the first has begun on this channel."""
+        """Return the retry state for a call whose first attempt has begun on this channel."""
         endpoint = self._endpoint
         attempts = PoolAttempts(endpoint, endpoint.retry_rules(method.path), deadline, is_unary=method.is_unary)
         attempts.begin(self)
@@ -106,7 +109,7 @@ class PooledChannel(CallMethods):
     def ask(
         self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
     ) -> Coroutine[Any, Any, R]:
-        """Return the reply of a unary call, see `Channel.ask`."""
+        """Make a unary call and return its reply. Like `Channel.ask`, this takes prepared arguments for speed."""
         if method.stats is None:
             method.stats = self._endpoint.calls.method(method.path)
         sender: Sender = self
@@ -120,7 +123,7 @@ class PooledChannel(CallMethods):
     async def _ask_with_retries(
         self, sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata
     ) -> Any:
-        """Return the reply like `reply_of`, and retry calls that certainly did not run or are idempotent."""
+        """Make a unary call and return its reply. Retry it if it certainly did not run, or is idempotent."""
         at = time.monotonic() + timeout
         attempts = None  # for speed, they are made only when they have something to decide
         if self._endpoint.config.attempt_timeout is not None:
@@ -137,7 +140,13 @@ class PooledChannel(CallMethods):
     def open_at_once(
         self, headers: Headers, data: Framed, now: float, expires: float, is_admitted: bool = False
     ) -> Exchange | None:
-        """See `Sender`. The exchange's ticket is its slot."""
+        """Send a whole request, or return None if that would have to wait.
+
+        The `ticket` of the returned exchange is the slot of the connection that was used.
+
+        Args:
+            is_admitted: whether the call has passed the breaker and the concurrency limit already.
+        """
         endpoint = self._endpoint
         if self.avoid is not None or (endpoint.admission.is_active and not is_admitted):
             return None
@@ -151,7 +160,7 @@ class PooledChannel(CallMethods):
         return exchange
 
     def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
-        """See `Sender`."""
+        """Record the end of a unary call that has got its reply on the fast path, and give back its connection."""
         endpoint = self._endpoint
         if endpoint.admission.is_active:
             self.caller(exchange, unary, started, started).call_ended(status, exchange)
@@ -161,7 +170,12 @@ class PooledChannel(CallMethods):
                 observer.call_ended(status, exchange, None, started, True)
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> _PooledCaller:
-        """See `Sender`."""
+        """Return a channel object for one unary call that leaves the fast path.
+
+        Args:
+            exchange: the request, if it was sent already.
+            at: the call's deadline, in monotonic seconds.
+        """
         caller = _PooledCaller(self, self._endpoint, at, started, unary.stats)
         caller.slot = None if exchange is None else exchange.ticket
         return caller
@@ -196,10 +210,12 @@ class PoolAttempts(Attempts[PooledChannel]):
 
 
 class _PooledCaller:
-    """The channel of one call on a pool: a `Caller` and a `Sender`.
+    """The state of one call on a pool: its admission and its connection. It implements `Caller` and `Sender`.
 
-    at: the deadline, or inf. started: when the call began. stats: the method's statistics; None for streams, whose
-    duration says nothing about latency.
+    Args:
+        at: the call's deadline in monotonic seconds, or inf.
+        started: when the call began.
+        stats: the method's statistics. None for a stream, whose duration says nothing about latency.
     """
 
     __slots__ = ("_channel", "_endpoint", "_is_admitted", "_sent", "_started", "_stats", "at", "slot", "target")

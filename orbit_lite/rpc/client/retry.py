@@ -34,7 +34,9 @@ _SHORTEST = 0.01
 class RetryBudget:
     """Token bucket of one endpoint or service (gRFC A6, throttling): a retry needs more than half of the tokens.
 
-    throttling: the tokens and the ratio of a service config, which replace those of `config`.
+    Args:
+        throttling: a service config's bucket size, and the tokens that a success returns. They replace the values of
+            `config`.
     """
 
     __slots__ = ("_most", "_ratio", "is_full", "tokens")
@@ -62,7 +64,7 @@ class RetryBudget:
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """Decides after each failure of a call."""
+    """Decides whether and when a failed call is retried, from the settings."""
 
     transport: TransportConfig
     config: RetryConfig
@@ -81,10 +83,10 @@ class RetryPolicy:
 
     @property
     def failover(self) -> Backoff | None:
-        """Delays between the attempts of an actor call; None = no retries.
+        """Delays between the attempts of an actor call; None if retries are turned off.
 
-        Such a call must outlast the restart of a node, and find the actor's new home soon after. So neither the number
-        of attempts nor the budget ends it, and both delay and jitter have a limit.
+        Such a call must outlast the restart of a node, and reach the actor's new node soon after. So neither the number
+        of attempts nor the budget ends the call, and both delay and jitter have a limit.
         """
         if not self.transport.retry_attempts:
             return None
@@ -132,9 +134,13 @@ class RetryPolicy:
     ) -> float | None:
         """Return the seconds to wait before the next attempt, or None if the call has failed for good.
 
-        failures: number of attempts so far, all failed, from 1. remaining: seconds until the deadline. draw: random
-        number in 0..1. was_limited: the attempt had an `attempt_limit`. Charges the failure to the budget if it might
-        be retried.
+        A failure that might be retried is charged to the budget.
+
+        Args:
+            failures: the number of attempts so far, all failed, from 1.
+            remaining: the seconds until the deadline.
+            draw: a random number from 0 to 1, for jitter.
+            was_limited: whether the attempt had an `attempt_limit`.
         """
         if not self.may_repeat(error, idempotent=idempotent):
             return None
@@ -162,7 +168,12 @@ class RetryPolicy:
 
 
 class Retry(NamedTuple):
-    """A retryPolicy (gRFC A6). attempts: the first one included."""
+    """The retryPolicy of a service config (gRFC A6).
+
+    Attributes:
+        attempts: the most attempts, including the first.
+        codes: the statuses after which a call is retried.
+    """
 
     attempts: int
     backoff: Backoff
@@ -170,7 +181,11 @@ class Retry(NamedTuple):
 
 
 class Retries:
-    """The failures of one call. rule: the method's retryPolicy; None = `policy` decides."""
+    """Counts the failures of one call, and decides on each retry.
+
+    Args:
+        rule: the method's retryPolicy in a service config. With None, `policy` decides.
+    """
 
     def __init__(self, policy: RetryPolicy, rule: Retry | None, budget: RetryBudget, *, idempotent: bool) -> None:
         self._policy = policy
@@ -195,8 +210,11 @@ class Retries:
     ) -> float | None:
         """Return the seconds before the next attempt, or None if the call has failed for good.
 
-        remaining: seconds until the deadline. has_other: the call has not tried all endpoints. is_committed: the server
-        sent response headers before the error. draw: random number in 0..1.
+        Args:
+            remaining: the seconds until the deadline.
+            has_other: whether there is an endpoint that the call has not tried.
+            is_committed: whether the server sent response headers before the error.
+            draw: a random number from 0 to 1, for jitter.
         """
         policy, rule = self._policy, self._rule
         if remaining <= 0.0:
@@ -226,7 +244,7 @@ class Retries:
         return wait if wait is not None and wait < remaining and not is_committed else None
 
     def _by_rule(self, rule: Retry, error: OrbitError, draw: float) -> float | None:
-        """Return the delay, or None if no retry follows."""
+        """Return the seconds before the next attempt under a service config's retryPolicy, or None for no retry."""
         pushback, is_listed = pushback_of(error), error.code in rule.codes and not is_hopeless(error)
         is_forbidden = pushback is not None and pushback < 0.0
         if is_listed or is_forbidden:
@@ -242,12 +260,18 @@ def _is_unavailable(error: OrbitError, policy: RetryPolicy) -> bool:
 
 
 def is_hopeless(error: OrbitError) -> bool:
-    """Return whether the error says, despite its class, that no retry helps: a message too large, a closed channel."""
+    """Return whether no retry can help, although errors of this class are usually retryable.
+
+    Examples are a message that is too large, and a closed channel.
+    """
     return type(error).retryable and not error.retryable
 
 
 def pushback_of(error: OrbitError) -> float | None:
-    """Return the seconds that the server asked for: negative = it forbids a retry, None = it did not say."""
+    """Return the delay in seconds that the server has asked for before a retry, or None if it has asked for none.
+
+    A negative result means that the server forbids a retry.
+    """
     values = [value for name, value in error.metadata if name == PUSHBACK_METADATA]
     if not values:
         return None

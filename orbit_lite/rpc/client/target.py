@@ -34,9 +34,11 @@ R = TypeVar("R")
 
 
 class UnaryMethod(Generic[R]):
-    """A method with its functions to encode requests and decode replies. frame: encodes and adds the prefix.
+    """A unary method with its prepared functions to encode requests and decode replies.
 
-    stats: counts the calls; a pool sets it on the first one.
+    Attributes:
+        frame: encodes a request and adds gRPC's length prefix.
+        stats: counts the method's calls. A pool sets it at the first call.
     """
 
     __slots__ = ("decode", "frame", "method", "path", "stats")
@@ -50,10 +52,10 @@ class UnaryMethod(Generic[R]):
 
 
 class Target:
-    """A server, and what all calls to it share.
+    """The settings that all calls to one server share: request headers, size limits, interceptors and tracing.
 
     Args:
-        authority: what requests name, in place of the endpoint's address.
+        authority: the `:authority` header of requests. By default that is the endpoint's address.
         compression: "gzip" for requests, or None.
         wait_for_ready: calls wait while the server cannot be reached.
     """
@@ -92,7 +94,7 @@ class Target:
         self._limited: dict[tuple[int | None, int | None], Target] = {}
 
     def limited(self, request: int | None, reply: int | None) -> Target:
-        """Return the same server with lower limits for the bytes of messages; None = unchanged."""
+        """Return a copy of this target with lower limits for the bytes of messages. None keeps a limit."""
         target = self._limited.get((request, reply))
         if target is None:
             target = self._limited[request, reply] = copy.copy(self)
@@ -105,11 +107,11 @@ class Target:
         return target
 
     def largest_reply(self, path: str) -> int:
-        """Return the most bytes of a method's reply. Fast paths take those up to `max_reply_size`."""
+        """Return the size limit for a method's replies, in bytes. Fast paths handle replies up to `max_reply_size`."""
         return self._max_result_size if path in RESULT_PATHS else self.max_reply_size
 
     def method(self, path: str, request_type: type, reply_type: type[R]) -> UnaryMethod[R]:
-        """Return a unary method. Keeps the latest types for each path, since they hardly ever change."""
+        """Return the prepared `UnaryMethod` for a path. The cache has one entry a path, since types hardly change."""
         known = self._methods.get(path)
         if (
             known is not None

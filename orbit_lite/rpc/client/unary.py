@@ -26,7 +26,10 @@ __all__ = ["reply_of"]
 
 
 class Sender(Protocol):
-    """A channel, as this path sees it. Unlike a `Caller`, it may serve many calls. Times are monotonic seconds."""
+    """The interface through which the unary fast path uses a channel. Times are monotonic seconds.
+
+    Unlike a `Caller`, one sender may serve many calls.
+    """
 
     @property
     def target(self) -> Target: ...
@@ -35,16 +38,25 @@ class Sender(Protocol):
         """Send a whole request, or return None if that would have to wait."""
 
     def answered(self, exchange: Exchange, status: Status, unary: UnaryMethod[Any], started: float) -> None:
-        """End a call whose exchange has its reply. status: OK, or INTERNAL if the reply cannot be decoded."""
+        """Record the end of a call that has got its reply on the fast path.
+
+        Args:
+            status: OK, or INTERNAL if the reply cannot be decoded.
+        """
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Caller:
-        """Return the channel for a ClientCall that takes the call over. at: the end of its own time limit."""
+        """Return the channel for a ClientCall that continues a call which has left the fast path.
+
+        Args:
+            at: when the call's own time limit ends.
+        """
 
 
 async def reply_of(sender: Sender, unary: UnaryMethod[Any], request: object, timeout: float, metadata: Metadata) -> Any:
-    """Return the reply to `request`. timeout: seconds; the current deadline applies as well.
+    """Make a unary call and return its reply. Raises the same errors as a ClientCall.
 
-    Raises what ClientCall raises.
+    Args:
+        timeout: in seconds. The current deadline applies as well.
     """
     target, now = sender.target, monotonic()
     at, left = now + timeout, timeout

@@ -1,1 +1,1 @@
-"""The parts of a call: its `attempts`, the `stream` of each, and the interface for code that has `driven` calls."""
+"""The parts of a client's call: the retry loop, one attempt's stream, its states, and an interface for grpcio."""

@@ -1,7 +1,8 @@
-"""The one loop that makes the attempts of a call, for every channel, stub and kind of call.
+"""The retry loop, which every channel, stub and kind of call shares.
 
-It owns the delays, the retry budget, `attempt_timeout` and `executed`, as `retry` decides them. A pool and a balancer
-each have a subclass, which only picks the channel of the next attempt.
+The loop applies the delays, the retry budget and `attempt_timeout` that the module `retry` decides on, and sets
+`executed` on the final error. A pool and a balancer each have a subclass, which only picks the channel of the next
+attempt.
 """
 
 from __future__ import annotations
@@ -27,7 +28,13 @@ T = TypeVar("T")
 
 
 class RetryRules(NamedTuple):
-    """How the calls of one method are retried. rule: the retryPolicy of a service config, which replaces `policy`."""
+    """How the calls of one method are retried.
+
+    Attributes:
+        path: the method, as `/package.Service/Method`.
+        is_idempotent: whether a call may be retried although it may have run.
+        rule: the retryPolicy of a service config. If it is set, it replaces `policy`.
+    """
 
     path: str
     policy: RetryPolicy
@@ -71,7 +78,7 @@ class Attempts(ABC, Generic[C]):
         return False
 
     def count_retry(self) -> None:
-        """Note a retry for the metrics."""
+        """Count a retry in the metrics."""
 
     # ---------------------------------------------------------------- the loop
 
@@ -81,8 +88,10 @@ class Attempts(ABC, Generic[C]):
         """Return the result of the first attempt that raises no OrbitError. Raises the error of the last attempt.
 
         Args:
-            after: the error of the latest attempt, if that has failed outside of this method.
-            is_whole: False if `attempt` only begins an attempt. Call `succeeded` or this method when that has ended.
+            attempt: makes one attempt on the channel that it gets.
+            after: the error of the latest attempt, if that attempt has failed outside of this method.
+            is_whole: False if `attempt` returns once the attempt has begun. When the attempt ends, the caller must then
+                call `succeeded`, or call this method again with the error as `after`.
         """
         try:
             while True:
@@ -126,18 +135,21 @@ class Attempts(ABC, Generic[C]):
         return None if self._attempt_ends == inf else Deadline(self._attempt_ends)
 
     def numbered(self, metadata: Metadata) -> Metadata:
-        """Return the metadata of the current attempt, which tells the server how many came before."""
+        """Return the metadata for the current attempt. A retry adds a header with the number of earlier attempts."""
         if self.count <= 1:
             return metadata
         others = (pair for pair in metadata.items() if pair[0] != ATTEMPTS_METADATA)
         return type(metadata)([*others, (ATTEMPTS_METADATA, str(self.count - 1))])
 
     def succeeded(self) -> None:
-        """Refill the budget, since the server has answered."""
+        """Credit the retry budget, since the server has answered."""
         self.rules.budget.succeeded()
 
     def complete(self, error: OrbitError) -> None:
-        """Make an attempt's error describe the whole call: an earlier attempt may have run."""
+        """Update an attempt's error so that it describes the whole call.
+
+        This adds the method and the attempt's number. `executed` becomes MAYBE if an earlier attempt may have run.
+        """
         if error.executed is not Executed.NO:
             self._may_have_run = True
         elif self._may_have_run:
@@ -163,7 +175,7 @@ class Attempts(ABC, Generic[C]):
         return delay
 
     def _get_retries(self) -> Retries:
-        """Return the call's failures. They are created on first use, since most calls have none."""
+        """Return the object that counts the call's failures. It is created on first use, since most calls have none."""
         if self._retries is None:
             rules = self.rules
             self._retries = Retries(rules.policy, rules.rule, rules.budget, idempotent=rules.is_idempotent)

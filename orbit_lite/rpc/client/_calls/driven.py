@@ -1,4 +1,4 @@
-"""The interface of a call for `orbit_lite.grpcio`, which queues messages itself and shows the header blocks."""
+"""The client call that `orbit_lite.grpcio` uses. That package queues messages itself, and needs the raw headers."""
 
 from __future__ import annotations
 
@@ -16,9 +16,13 @@ from orbit_lite.rpc.wire.metadata import Metadata
 
 
 class DrivenCall(ClientCall[bytes, bytes]):
-    """A call that begins with the current one of `attempts`, on its channel.
+    """A call with raw bytes as messages, whose sending and retries `orbit_lite.grpcio` controls.
 
-    A stream makes its further attempts itself. A unary call is a single attempt, so that it can be hedged.
+    A streaming call makes its further attempts itself. A unary call is a single attempt, so that it can be hedged.
+
+    Args:
+        attempts: the retry state. The call begins as its current attempt.
+        channel: the channel of that attempt.
     """
 
     def __init__(self, attempts: Attempts[Any], channel: PooledChannel, method: Method, metadata: Metadata) -> None:
@@ -51,7 +55,7 @@ class DrivenCall(ClientCall[bytes, bytes]):
 
     @property
     def outcome(self) -> Outcome | None:
-        """The server's status, once it was read."""
+        """The status and trailing metadata from the server; None until the call has read them."""
         return self._stream.outcome
 
     @property
@@ -67,7 +71,9 @@ class DrivenCall(ClientCall[bytes, bytes]):
     # ---------------------------------------------------------------- a stream of requests
 
     def send_now(self, message: bytes, *, uses_turn: bool) -> bool:
-        """Send a message at once, or return False: use `send_message` then. Raises as that does.
+        """Send a message if that needs no wait, and return whether it was sent. After False, use `send_message`.
+
+        Raises the same errors as `send_message`.
 
         Args:
             uses_turn: the caller is a task, which must let other tasks run from time to time.
@@ -75,15 +81,18 @@ class DrivenCall(ClientCall[bytes, bytes]):
         return self._send_alone(self._frame(message)) if uses_turn else self._send_now(message)
 
     def send_if_room(self, message: bytes) -> bool:
-        """Like `send_now`, but the message leaves together with the next one, which must be ready."""
+        """Buffer a message, to be written together with the next message. Return False if it would have to wait.
+
+        The caller must have the next message ready.
+        """
         return self._send_if_room(message)
 
     @property
     def needs_drain(self) -> bool:
-        """Whether the message that was just sent leaves only while the event loop runs."""
+        """Whether the last message is still buffered, so that the event loop has to run to write it."""
         return self._stream.link.connection.outbox.needs_loop
 
     async def drain(self) -> None:
-        """Wait until the system has the message that was just sent."""
+        """Wait until the last message has been written to the socket."""
         if self._stream.is_open:
             await self._stream.link.drain()

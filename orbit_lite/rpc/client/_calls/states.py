@@ -1,6 +1,7 @@
-"""The two states of a `ClientCall`. It passes each from top to bottom, may skip the middle, and never goes back.
+"""The two state machines of a `ClientCall`: how much of the request is sent, and whether a retry is still possible.
 
-How a call has ended is no state here: its stream has the `outcome` or the `failure`.
+A call passes the states of each enum from top to bottom. It may skip the middle state, and never goes back. No state
+says how a call has ended: the call's stream has the `outcome` or the `failure`.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ import enum
 
 
 class Request(enum.Enum):
-    """How much the caller has sent. A stream that replaces another catches up with this."""
+    """How much of the request the caller has sent. After a retry, the new stream sends the same amount again."""
 
     #: Nothing. Interceptors may still change the metadata.
     UNSENT = enum.auto()

@@ -1,7 +1,8 @@
-"""A call's messages and status on one HTTP/2 stream. It knows nothing of retries: each of them has a new stream.
+"""One attempt of a client's call: its messages and status on one HTTP/2 stream.
 
-This module translates every failure into one of the library's errors, and keeps it as `failure`. Data that arrived
-before the failure can still be received, unless this side ended the stream.
+This module knows nothing of retries: each retry has a new stream. It translates every failure into one of the library's
+errors, and keeps the error as `failure`. Data that arrived before the failure can still be received, unless this side
+ended the stream.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ _FAILURES = (OrbitError, StreamReset, ConnectionEnded)
 
 
 class Caller(Protocol):
-    """The channel of a call, as the call sees it."""
+    """The interface through which a call uses its channel: to open a stream, and to report how the call ended."""
 
     @property
     def target(self) -> Target: ...
@@ -67,11 +68,19 @@ class Caller(Protocol):
     def call_ended(
         self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None = None
     ) -> None:
-        """Note the end of a call. status: None = the caller left before its end. stream: None = it was not sent."""
+        """Record the end of a call.
+
+        Args:
+            status: None if the caller left before the call's end.
+            stream: None if the call was not sent.
+        """
 
 
 class ClientStream(Generic[R]):
-    """One task at a time may send, and one may receive. The owner must `release` it, whatever happened."""
+    """Sends the requests and receives the replies of one attempt of a call, on one HTTP/2 stream.
+
+    One task at a time may send, and one may receive. The owner must call `release`, whatever happened.
+    """
 
     #: The HTTP/2 stream. It exists once `is_open`.
     link: Stream
@@ -123,7 +132,7 @@ class ClientStream(Generic[R]):
     # ---------------------------------------------------------------- sending
 
     def take_over(self, link: Stream) -> None:
-        """Continue on an HTTP/2 stream whose whole request was sent."""
+        """Adopt an HTTP/2 stream on which the whole request was sent already."""
         self.link = link
         self.is_open = True
         self._has_sent_end = True
@@ -144,9 +153,13 @@ class ClientStream(Generic[R]):
         return True
 
     async def catch_up(self, *, end: bool) -> None:
-        """Open the stream if necessary, and send its `backlog`. end: nothing follows the backlog."""
+        """Open the stream if necessary, and resend the requests of the earlier attempt, which are in `backlog`.
+
+        Args:
+            end: no request follows the backlog.
+        """
         await self._open()
-        with suppress(*_ENDINGS):  # the next operation of the owner meets it again
+        with suppress(*_ENDINGS):  # the owner's next operation raises the error again
             while self.backlog:
                 await self._send_data(self.backlog[0], end=end and len(self.backlog) == 1)
                 self.backlog.popleft()
@@ -179,7 +192,11 @@ class ClientStream(Generic[R]):
             self._has_sent_end = end
 
     async def _open(self, *, end: bool = False) -> None:
-        """Send the request's headers unless they were sent, and dial if necessary. end: no message follows."""
+        """Send the request's headers unless they were sent, and dial if necessary.
+
+        Args:
+            end: no message follows the headers.
+        """
         if not self.is_open:
             self._opening = self._opening or asyncio.Lock()
             async with self._opening:
@@ -261,7 +278,7 @@ class ClientStream(Generic[R]):
             self._fail(error)
 
     async def recv_confirmed(self) -> R | None:
-        """Return the only reply once the status OK has followed it."""
+        """Return the reply of a unary call, but only after the status OK has arrived, too."""
         reply = await self.recv_message()
         if self.outcome is None:
             await self.recv_trailing_metadata()
@@ -297,7 +314,7 @@ class ClientStream(Generic[R]):
             raise undecodable(error) from error
 
     def _take_ready(self) -> R:
-        """Return a message that is ready, whatever has happened to the call since it arrived."""
+        """Decode and return the next buffered message, even if the call has failed since the message arrived."""
         self.link.turns -= 1
         try:
             return self._decode(self._reader.ready.popleft())
@@ -383,7 +400,11 @@ class ClientStream(Generic[R]):
         return decoded(outcome.details, self.method.reply_type)
 
     def report(self, error: BaseException | None = None) -> None:
-        """Tell the channel once how the attempt has ended. error: what the caller's own code has raised."""
+        """Tell the channel how the attempt has ended. Further calls do nothing.
+
+        Args:
+            error: the exception that the caller's own code has raised, if any.
+        """
         if self._is_reported:
             return
         self._is_reported = True
@@ -394,7 +415,7 @@ class ClientStream(Generic[R]):
         self.caller.call_ended(status, self.link if self.is_open else None, self.failure)
 
     def release(self) -> None:
-        """Give up the timer and the HTTP/2 stream. The server learns of it, unless the call has ended there."""
+        """Cancel the timer and release the HTTP/2 stream. If the stream is still open, reset it."""
         self.backlog = None
         if self._timer is not None:
             self._timer.cancel()
@@ -406,7 +427,7 @@ class ClientStream(Generic[R]):
             link.release()
 
     def forget_failure(self) -> None:
-        """Replace the failure, to break a cycle: its traceback refers to this stream."""
+        """Replace the stored error by a fresh Cancelled. The old error's traceback forms a cycle with this stream."""
         self.failure = self.located(Cancelled("the call is over"))
 
     def start_timer(self) -> None:

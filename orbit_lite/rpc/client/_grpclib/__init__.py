@@ -1,1 +1,1 @@
-"""What only programs written for grpclib need of a channel. It is imported on first use."""
+"""Support for grpclib's event listeners and codecs on a channel. This package is imported on first use."""

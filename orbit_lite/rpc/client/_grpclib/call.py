@@ -22,7 +22,7 @@ from orbit_lite.rpc.wire.metadata import Headers, Metadata
 
 
 class _ExtendedStream(ClientStream[Any]):
-    """Sends and checks the codec's content type, and decodes status details by their codec."""
+    """A client stream that sends and checks a grpclib codec's content type, and decodes status details by a codec."""
 
     def __init__(self, extensions: Extensions, reply_type: type, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -40,7 +40,7 @@ class _ExtendedStream(ClientStream[Any]):
         return head
 
     def read_whole(self) -> None:
-        """Decline: it would read the headers again, without what listeners have changed."""
+        """Return None to skip the fast path, which would read the headers again and lose the listeners' changes."""
 
     def details_of(self, outcome: Outcome) -> Any:
         if (codec := self._extensions.details_codec) is None or outcome.encoded_details is None:
@@ -49,7 +49,7 @@ class _ExtendedStream(ClientStream[Any]):
 
 
 class ExtendedCall(ClientCall[Any, Any]):
-    """Dispatches the events of `grpclib.events` in grpclib's order."""
+    """A client's call that dispatches the events of `grpclib.events` to listeners, in grpclib's order."""
 
     def __init__(
         self, extensions: Extensions, caller: Caller, method: Method, metadata: Metadata, deadline: Deadline | None

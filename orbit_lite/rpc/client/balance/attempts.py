@@ -15,7 +15,11 @@ _FREE_REFUSALS = 3
 
 
 class Hedges:
-    """The attempts of one hedged call. attempts_retry: each retries by itself, so none begins after one has failed."""
+    """Decides when each attempt of one hedged call begins.
+
+    Args:
+        attempts_retry: whether each attempt retries by itself. Then no new attempt begins after an attempt has failed.
+    """
 
     def __init__(self, rule: Hedging, budget: RetryBudget, *, attempts_retry: bool = False) -> None:
         #: When the next attempt is due; inf = never.

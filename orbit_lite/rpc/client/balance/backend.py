@@ -1,4 +1,4 @@
-"""What a balancer knows of one endpoint. Without I/O; times are monotonic seconds."""
+"""A balancer's view of one endpoint: readiness, latency and weight. Without I/O; times are monotonic seconds."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Backend:
         self._reported_at = self._reporting_since = -inf
 
     def _calls(self, now: float) -> int:
-        """Return the calls in flight, with those that it has just shed."""
+        """Return the number of calls in flight to the endpoint, plus the calls that it has shed in the last second."""
         return self.link.open_calls + (self._shed if now < self._shed_until else 0)
 
     def _note_shed(self, now: float) -> None:
@@ -70,13 +70,16 @@ class Backend:
     # ------------------------------------------------------------ latency
 
     def is_slow_beside(self, other: Backend, now: float) -> bool:
-        """Return whether its recent calls took many times as long as those of the other endpoint."""
+        """Return whether this endpoint's recent calls took more than SLOW times as long as the other endpoint's."""
         return now < self._latency_until and self.latency > SLOW * other.latency > 0 and other._has_succeeded
 
     def note_latency(self, latency: float, now: float, *, is_complete: bool) -> None:
-        """Note the duration of a call. A failed or cancelled call can only show that the endpoint is slow.
+        """Add the duration of a call to the endpoint's average latency.
 
-        A call that later ones have overtaken, such as a long poll, says nothing about the endpoint.
+        A call that later calls have overtaken, such as a long poll, is ignored: it says nothing about the endpoint.
+
+        Args:
+            is_complete: False for a failed or cancelled call, which can only raise the average.
         """
         if (start := now - latency) < self._newest_start or (not is_complete and latency <= self.latency):
             return
@@ -95,7 +98,12 @@ class Backend:
         return self._weight if is_valid else 0.0
 
     def note_load(self, now: float, rules: Weighting, *, qps: float, eps: float, utilization: float) -> None:
-        """Note a load report. Ignores one that is empty or makes no sense."""
+        """Update the endpoint's weight from a load report. A report that is empty or makes no sense is ignored.
+
+        Args:
+            qps: calls per second.
+            eps: errors per second.
+        """
         if not (qps > 0 and utilization > 0 and eps >= 0):
             return
         weight = qps / (utilization + eps / qps * rules.error_penalty)
@@ -105,7 +113,7 @@ class Backend:
             self._weight, self._reported_at = weight, now
 
     def disconnected(self) -> None:
-        """Note the end of a connection. Another process may answer next, so its reports start over."""
+        """Record that a connection has ended, and discard the load reports: another process may answer next."""
         if self.is_ready:
             self.is_ready, self.awaited_until = False, inf
         self._reported_at = -inf

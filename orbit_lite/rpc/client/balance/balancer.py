@@ -26,7 +26,11 @@ _LEAST_WEIGHT = 0.01
 
 
 class Balancer(Generic[B]):
-    """The endpoints of one service. draw: returns random numbers from 0 to below 1."""
+    """Picks one of a service's endpoints for each call.
+
+    Args:
+        draw: returns random numbers from 0 to below 1.
+    """
 
     def __init__(self, rules: Balancing, draw: Callable[[], float]) -> None:
         #: Endpoints that were considered and are not ready. The caller dials them and clears the list.
@@ -48,7 +52,13 @@ class Balancer(Generic[B]):
                 self._in_use.append(policy)
 
     def pick(self, now: float, tried: Container[B] = ()) -> B | None:
-        """Return the endpoint for a call, or None. If it is not ready, wait for that until its `awaited_until`."""
+        """Return the endpoint for a call, or None if no endpoint is usable.
+
+        The endpoint may not be ready yet. The caller then waits for it, at most until its `awaited_until`.
+
+        Args:
+            tried: the endpoints that the call has tried. They are picked only if no other is usable.
+        """
 
         def share_of(backend: B) -> float:
             if not backend.is_ready:
@@ -78,7 +88,11 @@ class Balancer(Generic[B]):
 
 
 class Policy(Generic[B]):
-    """round_robin: the endpoints take turns. draw: returns random numbers from 0 to below 1."""
+    """The policy round_robin, in which the endpoints take turns. It is also the base class of the other policies.
+
+    Args:
+        draw: returns random numbers from 0 to below 1.
+    """
 
     def __init__(self, rules: Balancing, draw: Callable[[], float]) -> None:
         self.backends: Sequence[B] = ()

@@ -26,7 +26,11 @@ R = TypeVar("R")
 
 
 class NoEndpoint:
-    """The `Caller` of the calls that have no endpoint yet. target: names the whole service."""
+    """Stands in for the channel of a balanced call until an endpoint is picked.
+
+    Args:
+        target: names the whole service, for errors.
+    """
 
     def __init__(self, target: Target) -> None:
         self.target = target
@@ -44,7 +48,7 @@ class NoEndpoint:
 
 
 class BalancedCall(ClientCall[Q, R]):
-    """A call that gets its first endpoint when its block begins."""
+    """A call of a balanced channel. It picks its first endpoint when its `async with` block begins."""
 
     def __init__(self, caller: NoEndpoint, method: Method, metadata: Metadata, course: Course) -> None:
         super().__init__(caller, method, metadata, course.attempt_deadline, _attempts=course)

@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 
 class Plan(NamedTuple):
-    """What all calls of one method on one channel share."""
+    """The endpoints and rules that all calls of one method on one balanced channel share."""
 
     group: EndpointGroup
     rules: MethodRules
@@ -31,7 +31,7 @@ class Plan(NamedTuple):
 
 
 class Course(Attempts[PooledChannel]):
-    """The attempts of one call, each on an endpoint that it has not tried if there is one."""
+    """The attempts of one balanced call. Each attempt prefers an endpoint that the call has not tried yet."""
 
     def __init__(self, plan: Plan, deadline: float, *, is_unary: bool) -> None:
         super().__init__(plan.retry, deadline, is_unary=is_unary)
@@ -65,7 +65,10 @@ class Course(Attempts[PooledChannel]):
         self.plan.group.counts["retries"] += 1
 
     async def first_channel(self) -> PooledChannel:
-        """Begin the first attempt of a call that makes the further ones itself. Raises if no endpoint gets ready."""
+        """Pick the channel for the first attempt of a call that makes its further attempts itself.
+
+        Raises ConnectError or DeadlineExceeded if no endpoint gets ready.
+        """
         return await self.run(_itself, is_whole=False)
 
     def unary(self, attempt: Callable[[PooledChannel], Awaitable[T]]) -> Coroutine[Any, Any, T]:
@@ -75,7 +78,7 @@ class Course(Attempts[PooledChannel]):
         return self._in_span(work) if self.plan.is_traced and moment() is not None else work
 
     async def _hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
-        """Begin further attempts while earlier ones run. So none of them needs a time limit."""
+        """Run a hedged call, whose attempts overlap. So no attempt needs a time limit of its own."""
 
         async def once(number: int) -> T:
             self.plan.group.counts["hedges"] += number > 0

@@ -43,7 +43,11 @@ _SHOWN = 3
 
 
 class EndpointGroup:
-    """Arguments: see BalancedChannel. Raises ParseError and ConfigurationError. The first pick starts it."""
+    """The current endpoints of one service, with the balancer that picks among them.
+
+    The arguments are those of `BalancedChannel`. The resolvers start at the first pick. Raises ParseError for a
+    malformed target, and ConfigurationError for a wrong setting.
+    """
 
     def __init__(
         self,
@@ -81,7 +85,7 @@ class EndpointGroup:
     # ------------------------------------------------------------ picking
 
     def pick_now(self, now: float, tried: Container[Member] = ()) -> Member | None:
-        """Return the member for a call. If it is None or not ready, continue with `wait`."""
+        """Pick the endpoint for a call without waiting. If the result is None or not ready, pass it to `wait`."""
         while self._unstarted:
             self._follow(self._unstarted.pop())
         if now >= self._sweep_at:
@@ -96,10 +100,14 @@ class EndpointGroup:
     async def wait(
         self, member: Member | None, deadline: float, tried: Container[Member] = (), *, for_ready: bool = False
     ) -> Member:
-        """Return a member that is ready. If all of those refuse calls, return one whose refusal will say why.
+        """Wait for an endpoint that is ready, and return it. Raises ConnectError and DeadlineExceeded.
 
-        member: the result of `pick_now`. deadline: monotonic seconds. for_ready: wait even if all have failed.
-        Raises ConnectError and DeadlineExceeded.
+        If all ready endpoints refuse calls, this returns one of them, so that the call fails with the reason.
+
+        Args:
+            member: the result of `pick_now`.
+            deadline: in monotonic seconds.
+            for_ready: keep waiting even if all endpoints have failed.
         """
         began = now = monotonic()
         while member is None or not member.is_ready:
@@ -140,7 +148,11 @@ class EndpointGroup:
         return f"no endpoint is ready: {'; '.join(problems[:_SHOWN]) or 'the resolver has given no address'}{more}"
 
     def eject(self, endpoint: Endpoint, at_least: float = 0.0) -> None:
-        """Prefer the other endpoints for a while, and for longer if this happens again. at_least: seconds."""
+        """Prefer the other endpoints for a while. The time grows if the endpoint is ejected again.
+
+        Args:
+            at_least: the shortest time of the ejection, in seconds.
+        """
         if (member := self.members.get(endpoint)) is not None:
             self.counts["ejections"] += not member.ejection.is_open
             member.ejection.open(monotonic(), random.random(), at_least=at_least)
@@ -151,7 +163,7 @@ class EndpointGroup:
         task.add_done_callback(partial(self._followed, source))
 
     def _followed(self, source: Source, task: asyncio.Task[None]) -> None:
-        """Let the next pick start a resolver again that has ended with its event loop."""
+        """Handle the end of a resolver's task. If the task ended with its event loop, the next pick restarts it."""
         if task.cancelled() and not self._is_closed:
             source.problem = ""  # so that calls wait for the resolver's next answer
             self._unstarted.append(source)
@@ -166,7 +178,7 @@ class EndpointGroup:
     # ------------------------------------------------------------ members
 
     def _update(self) -> None:
-        """Set the members to those that the sources have found. Running calls to removed members continue."""
+        """Replace the members by the endpoints that the resolvers have found. Calls to removed members continue."""
         sources = () if self._is_closed else self._sources
         zones = {endpoint: zone for source in sources for endpoint, zone in (source.found or {}).items()}
         old, self.members = self.members, {}
@@ -185,7 +197,7 @@ class EndpointGroup:
         self.wake()
 
     def wake(self) -> None:
-        """Let the waiting calls check again."""
+        """Wake the calls that wait for a ready endpoint, so that they check again."""
         self._news.wake()
 
     def refresh(self) -> None:

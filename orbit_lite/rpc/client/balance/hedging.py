@@ -18,9 +18,14 @@ T = TypeVar("T")
 
 
 async def hedge(hedges: Hedges, attempt: Callable[[int], Coroutine[Any, Any, T]], deadline: float) -> T:
-    """Return the first result of `attempt(0)`, `attempt(1)`, …, and cancel the others. deadline: monotonic seconds.
+    """Run overlapping attempts of a call. Return the first result, and cancel the other attempts.
 
     Raises the error that ends the call. Its `executed` is NO only if that holds for all attempts.
+
+    Args:
+        hedges: decides when the next attempt begins.
+        attempt: makes one attempt. It gets the attempt's number, from 0.
+        deadline: in monotonic seconds.
     """
     numbers, may_have_run = count(), False
     running: set[asyncio.Task[T]] = set()

@@ -48,7 +48,7 @@ _SERVING = 1
 
 
 class Member(Backend):
-    """A backend with its connections. It observes all calls of the pool to its endpoint."""
+    """One endpoint of a balanced service, with its connections. It observes all of the pool's calls to the endpoint."""
 
     def __init__(self, group: EndpointGroup, pooled: PoolEndpoint) -> None:
         super().__init__(pooled, pooled.admission.config)
@@ -66,13 +66,13 @@ class Member(Backend):
     # ------------------------------------------------------------ connection and health
 
     def is_pending(self, since: float) -> bool:
-        """Return whether it is being connected, and has not failed after `since`."""
+        """Return whether the endpoint is still being connected, and has not failed after the time `since`."""
         if self._dialling is not None:
             return self.failed_at < since
         return bool(self._watches) and not self.is_ready and not self.problem
 
     def connect(self, now: float) -> None:
-        """Begin to make it ready, unless that is under way."""
+        """Start to dial the endpoint in the background, unless a dial or a health or load watch is running."""
         if self._dialling is None and not self._watches:
             self.awaited_until = min(self.awaited_until, now + ATTEMPT_DELAY)
             self._dialling = self._group.spawn(self._dial(), f"connect {self.pooled.endpoint}")
@@ -116,7 +116,10 @@ class Member(Backend):
         self._group.wake()
 
     def connection_left(self) -> None:
-        """End the watches, for which a draining server would wait. The next call that wants the endpoint dials it."""
+        """Handle the end of a connection: cancel the health and load streams, for which a draining server would wait.
+
+        The next call that wants the endpoint dials it again.
+        """
         self.disconnected()
         while self._watches:
             self._watches.pop().cancel()
@@ -134,7 +137,12 @@ class Member(Backend):
     def call_ended(
         self, status: Status | None, stream: Stream | Exchange, error: OrbitError | None, started: float, is_unary: bool
     ) -> None:
-        """Learn from a call that was sent. status: None = its caller left. started: monotonic seconds."""
+        """Update the endpoint's latency, load and failure counts from a call that was sent.
+
+        Args:
+            status: None if the caller left before the call's end.
+            started: when the call began, in monotonic seconds.
+        """
         now = monotonic()
         if is_unary:
             self.note_latency(now - started, now, is_complete=status is OK)
@@ -177,7 +185,11 @@ class _Health(betterproto.Message):
 
 
 async def watch_health(channel: PooledChannel, service: str, tell: Callable[[str], None]) -> None:
-    """Report each change until cancelled: why the endpoint is unhealthy, or "". No health service means healthy."""
+    """Follow an endpoint's health until cancelled. A server without a health service counts as healthy.
+
+    Args:
+        tell: called at each change with the reason why the endpoint is unhealthy, or with "" if it is healthy.
+    """
 
     def take(news: _Health | str) -> None:
         if isinstance(news, str):
@@ -190,7 +202,11 @@ async def watch_health(channel: PooledChannel, service: str, tell: Callable[[str
 
 
 async def watch_load(channel: PooledChannel, period: float, tell: Callable[[LoadReport], None]) -> None:
-    """Deliver each load report until cancelled. period: the requested seconds between reports."""
+    """Pass each load report of an endpoint to `tell`, until cancelled.
+
+    Args:
+        period: the seconds between reports that the server is asked for.
+    """
 
     def take(news: LoadReport | str) -> None:
         if isinstance(news, str):
@@ -204,7 +220,11 @@ async def watch_load(channel: PooledChannel, period: float, tell: Callable[[Load
 async def _watch(
     channel: PooledChannel, path: str, request: object, reply_type: type[R], take: Callable[[R | str], None]
 ) -> None:
-    """Forward each reply, and the reason for each end of the stream. Return if the server lacks the method."""
+    """Keep a stream of replies open, and reopen it after each end. Return if the server lacks the method.
+
+    Args:
+        take: called with each reply, and with the reason whenever the stream ends.
+    """
     failures = 0
     while True:
         try:

@@ -21,7 +21,10 @@ _ROUNDING = 1e-9
 
 
 def eject_outliers(backends: Sequence[B], rules: Outliers, now: float, draw: Callable[[], float]) -> list[B]:
-    """End an interval: eject its outliers, and return them. One endpoint may always be ejected."""
+    """Eject the endpoints that failed too often in the last interval, and return them. Reset all counts.
+
+    `max_ejection_percent` limits how many are ejected, but it always allows one.
+    """
     before = sum(backend.ejection.is_open for backend in backends)
     longest = max(rules.base_ejection_time, rules.max_ejection_time)
     ejected: list[B] = []
@@ -51,7 +54,7 @@ def _outliers(backends: Sequence[B], rules: Outliers) -> Iterator[tuple[B, Crite
 
 
 def _failure_rates(backends: Sequence[B], criterion: Criterion) -> dict[B, float]:
-    """Return the rates of the endpoints that had enough calls, if there are enough of them."""
+    """Return the failure rate of each endpoint that had enough calls. Return {} if too few endpoints had enough."""
     rates = {
         backend: backend.failures / calls
         for backend in backends

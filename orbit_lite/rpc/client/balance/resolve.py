@@ -62,7 +62,7 @@ def sources_of(target: TargetLike, credentials: Credentials) -> list[Source]:
 
 
 class Source:
-    """A fixed address, a DNS name or a resolver."""
+    """One part of a balanced channel's target, which yields endpoints: a fixed address, a DNS name or a resolver."""
 
     def __init__(self, given: Address | Resolver, credentials: Credentials) -> None:
         self._credentials = credentials
@@ -90,11 +90,17 @@ class Source:
         return self._resolver is None
 
     def refresh(self) -> None:
-        """Poll again soon."""
+        """Ask for an early poll of the resolver."""
         self._is_stale.set()
 
     async def follow(self, changed: Callable[[], None], *, interval: float, timeout: float) -> None:
-        """Keep `found` up to date until cancelled. interval: seconds between polls. timeout: seconds for one."""
+        """Call the resolver repeatedly to keep `found` up to date, until cancelled.
+
+        Args:
+            changed: called after each answer or failure of the resolver.
+            interval: the seconds between polls.
+            timeout: the seconds that one poll may take.
+        """
         self._is_stale = asyncio.Event()  # an event belongs to one loop
         failures = 0
         while self._resolver is not None:
@@ -159,7 +165,7 @@ async def look_up(named: Endpoint, zone: str | None = None) -> list[Address]:
 
 
 def locality_of(endpoint: Endpoint, zone: str | None, own_zone: str | None) -> Locality:
-    """Return how near an endpoint is. A caller without a zone prefers none."""
+    """Return how near an endpoint is to the caller. If the caller has no zone, all endpoints are equally far."""
     if own_zone is None or zone not in (None, own_zone):
         return Locality.OTHER
     if endpoint.host is None or _is_this_host(endpoint.host):

@@ -14,7 +14,15 @@ __all__ = ["Balancing", "Criterion", "Hedging", "MethodRules", "Outliers", "Retr
 
 
 class Weighting(NamedTuple):
-    """How load reports become weights (gRFC A58). stream_period: None = reports come in trailers."""
+    """How load reports become weights (gRFC A58).
+
+    Attributes:
+        blackout: how long an endpoint must have reported before its weight is used.
+        expiration: how long a weight stays valid after the last report.
+        update_period: the time between two updates of the picking order.
+        error_penalty: the factor by which an endpoint's error rate adds to its utilization.
+        stream_period: the time between reports on a separate stream. None if the reports come in trailers.
+    """
 
     blackout: float = 10.0
     expiration: float = 180.0
@@ -24,7 +32,14 @@ class Weighting(NamedTuple):
 
 
 class Criterion(NamedTuple):
-    """One test for outliers. threshold: thousandths of a standard deviation, or percent. enforcement: percent."""
+    """One test that finds outliers: by success rate, or by failure percentage.
+
+    Attributes:
+        threshold: thousandths of a standard deviation for the success rate, percent for the failure percentage.
+        request_volume: the fewest calls in an interval for which an endpoint is tested.
+        minimum_hosts: the fewest endpoints with that many calls for which the test runs.
+        enforcement: the probability, in percent, that an outlier is ejected.
+    """
 
     threshold: int
     request_volume: int
@@ -37,7 +52,11 @@ FAILURE_PERCENTAGE = Criterion(85, 50)
 
 
 class Outliers(NamedTuple):
-    """Outlier detection (gRFC A50). counts_all_errors: as in gRPC; False = only those that count for a breaker."""
+    """The settings of outlier detection (gRFC A50).
+
+    Attributes:
+        counts_all_errors: True counts every error, as gRPC does. False counts only the errors that a breaker counts.
+    """
 
     interval: float = 10.0
     base_ejection_time: float = 30.0
@@ -49,7 +68,12 @@ class Outliers(NamedTuple):
 
 
 class Balancing(NamedTuple):
-    """A policy with its parameters. shuffle: for pick_first. choices: for least_request."""
+    """A balancing policy with its parameters.
+
+    Attributes:
+        shuffle: whether pick_first shuffles the addresses.
+        choices: how many endpoints least_request compares.
+    """
 
     policy: str
     shuffle: bool = False
@@ -59,7 +83,13 @@ class Balancing(NamedTuple):
 
 
 class Hedging(NamedTuple):
-    """A hedgingPolicy (gRFC A6). codes: the statuses that do not end the other attempts."""
+    """The hedgingPolicy of a service config (gRFC A6).
+
+    Attributes:
+        attempts: the most attempts, including the first.
+        delay: the time between the starts of two attempts.
+        codes: the statuses of a failed attempt that do not end the other attempts.
+    """
 
     attempts: int
     delay: float
@@ -73,7 +103,7 @@ class Hedging(NamedTuple):
 
 
 class MethodRules(NamedTuple):
-    """A methodConfig."""
+    """The settings that a service config has for some methods: one entry of its `methodConfig`."""
 
     timeout: float | None = None
     wait_for_ready: bool = False
@@ -87,10 +117,12 @@ _NO_RULES = MethodRules()
 
 
 class ServiceConfig(NamedTuple):
-    """A whole service config.
+    """The values of a gRPC service config.
 
-    methods: by `/service/method`, `/service/`, or "" for all others. throttling: most tokens, and those that a success
-    returns. health_service: the name to watch; None = no health checks.
+    Attributes:
+        methods: the rules by `/service/method`, by `/service/`, or by "" for all other methods.
+        throttling: the size of the retry budget, and the tokens that a success returns to it.
+        health_service: the service whose health is watched. None turns health checks off.
     """
 
     balancing: Balancing | None = None

@@ -40,7 +40,7 @@ _NUMBER = re.compile(r"[0-9]{1,18}(\.[0-9]{1,18})?")
 
 
 def read_service_config(config: str | Mapping[str, Any]) -> ServiceConfig:
-    """Return the values in JSON text, or in its parsed form. Raises ConfigurationError, which names the field."""
+    """Parse a service config from JSON text or from a dict. Raises ConfigurationError, which names the wrong field."""
     try:
         top = _Object(json.loads(trim(config)) if isinstance(config, str) else config, "service_config")
         balancing = _balancing(top, "loadBalancingConfig") if "loadBalancingConfig" in top else _named_policy(top)
@@ -160,7 +160,11 @@ def _plain(name: object) -> str:
 
 
 class _Object:
-    """A JSON object with its place in the config. Names of fields ignore case and `_`; null means absent."""
+    """Reads typed fields from a JSON object of the config. Field names ignore case and `_`, and null means absent.
+
+    Args:
+        place: the object's path in the config, for error messages.
+    """
 
     def __init__(self, value: object, place: str) -> None:
         if not isinstance(value, Mapping):
