@@ -19,7 +19,7 @@ python -m orbit_lite.grpcio (PROGRAM.py | -m MODULE) [ARGUMENT ...]
 
 
 def main() -> None:
-    """Do what the arguments after this module's name ask for."""
+    """Run the command line: write the stand-in wheel, or run a program with this package as `grpc`."""
     arguments = sys.argv[1:]
     if arguments in ([], ["-h"], ["--help"]):
         sys.exit(f"usage: {_USAGE}")
@@ -57,7 +57,7 @@ def _write_wheel(arguments: list[str]) -> None:
 
 
 def _run(program: list[str]) -> None:
-    """Run Python with the same options, and with these arguments."""
+    """Replace this process by a Python that runs `program` with the same options, and finds our `grpc` first."""
     if sys.flags.ignore_environment:
         sys.exit("orbit_lite.grpcio needs PYTHONPATH, which -E and -I turn off: call install() in the program")
     folders = os.path.join(os.path.dirname(__file__), "_path"), os.environ.get("PYTHONPATH")

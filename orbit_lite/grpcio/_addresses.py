@@ -1,4 +1,4 @@
-"""gRPC's names for targets and ports (grpc/doc/naming.md)."""
+"""Parse gRPC's names for channel targets and server ports (grpc/doc/naming.md), and bind such ports."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def _path_of(name: str) -> str | None:
 
 
 def split(address: str) -> tuple[str, str]:
-    """Return the host without brackets, and the port or ""."""
+    """Split `HOST:PORT` into the host without brackets, and the port. The port is "" if the address has none."""
     host, colon, port = address.rpartition(":")
     if not colon or address.endswith("]") or ip_of(address) is not None:
         host, port = address, ""
@@ -49,7 +49,12 @@ def endpoints_of(target: str, *, tls: bool) -> list[Endpoint]:
 
 
 def is_allowed(host: str | None, local: LocalConnectionType | None) -> bool:
-    """Return whether local credentials, if there are any, allow a peer. host: None on a Unix socket."""
+    """Return whether gRPC's local credentials allow an address. Without such credentials, every address is allowed.
+
+    Args:
+        host: None for a Unix socket.
+        local: the kind of connection that the local credentials allow, or None.
+    """
     return local is None or (Peer(host).is_local and (host is None) == (local is LocalConnectionType.UDS))
 
 

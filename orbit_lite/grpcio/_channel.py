@@ -23,7 +23,7 @@ from orbit_lite.rpc.client.handover import post
 
 
 class Future(api.Future):
-    """What follows from `done` and `result`."""
+    """Base class of our futures. It implements `running`, `exception` and `traceback` by `done` and `result`."""
 
     def running(self) -> bool:
         return not self.done()
@@ -121,7 +121,7 @@ def _feed(rpc: ThreadRpc, requests: Any) -> None:
 
 
 class BaseChannel(api.Channel):
-    """A channel whose methods use its `_call`."""
+    """Base class of synchronous channels. Its multi-callables make their calls through the subclass's `_call`."""
 
     unary_unary = _stubs.maker(_stubs.UnaryUnaryMultiCallable)
     unary_stream = _stubs.maker(_stubs.UnaryStreamMultiCallable)
@@ -217,7 +217,7 @@ class Channel(BaseChannel):
 
 
 class Promise(Future):
-    """A future of the standard library with grpcio's errors."""
+    """A `grpc.Future` that wraps a `concurrent.futures.Future`, and raises grpcio's errors instead of its errors."""
 
     def __init__(self) -> None:
         self.inner: concurrent.futures.Future[Any] = concurrent.futures.Future()

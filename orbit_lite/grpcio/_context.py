@@ -1,4 +1,4 @@
-"""One served call: what the contexts of both APIs share, and how a handler runs in a thread."""
+"""The context that a handler gets: the part that both APIs share, and the form for a handler in a thread."""
 
 from __future__ import annotations
 
@@ -36,7 +36,10 @@ _ALTERNATIVE, _COMMON = "x509_subject_alternative_name", "x509_common_name"
 
 
 class Context:
-    """Only its coroutines and `_finish` need the loop."""
+    """The part of a handler's context that the synchronous and the asyncio API share.
+
+    Its coroutines and `_finish` must run on the event loop. Any thread may call its other methods.
+    """
 
     _code: Any = None
     _details: Any = None
@@ -141,12 +144,15 @@ class Context:
         return self._call.send_message(data)
 
     def _note(self, code: Any, details: str) -> None:
-        """Set the status of a failure, where the handler has set none."""
+        """Record a failure's status code and details, unless the handler has set its own."""
         self._code = code if self._code in (None, OK) else self._code
         self._details = self._details or details
 
     def _failed(self, error: BaseException, text: str) -> None:
-        """Note an exception of the handler."""
+        """Log a handler's exception, and set the status UNKNOWN.
+
+        This does nothing if the exception only follows from an abort, or from the end of the call.
+        """
         if self._abortion is None and not (self._call.is_over and isinstance(error, api.RpcError | OrbitError)):
             log.error("the handler of %s failed", self._call.method.path, exc_info=error)
             with suppress(Exception):  # its `__str__` may fail
@@ -317,7 +323,7 @@ class ThreadContext(Context, api.ServicerContext):
             post(self._call.stream.loop, self._wakeup.fire)
 
     async def _relay(self) -> None:
-        """Send the thread's replies, and then the status."""
+        """Run on the loop: send the replies that the handler's thread queues, and then the status."""
         is_last = False
         try:
             while not is_last:

@@ -21,7 +21,13 @@ class CallCredentials:
 
 @dataclass(frozen=True, repr=False, eq=False)
 class _Transport:
-    """tls: returns the engine's argument `ssl`. local: the only kind of peer that is allowed."""
+    """Base class of channel and server credentials.
+
+    Attributes:
+        tls: returns the value for the `ssl` argument of `orbit_lite.rpc`. None without TLS.
+        local: the only kind of local peer that is allowed. None allows any peer.
+        plugins: the call credentials that apply to every call.
+    """
 
     tls: Callable[[], Any] | None = None
     local: LocalConnectionType | None = None

@@ -57,7 +57,7 @@ def describe(call: object, code: Any, details: Any, debug_error_string: Any) -> 
 
 
 class _RPCState:
-    """The end of a call. Tests of programs make one with these arguments, to get an error for a mock."""
+    """The final status and metadata of a call. Its arguments are grpcio's, since users' tests build errors from it."""
 
     debug_error_string: str | None = None
 

@@ -1,4 +1,4 @@
-"""Describe the methods that a server serves."""
+"""grpcio's functions that create method handlers and group them into services. Generated code calls them."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def method_handlers_generic_handler(service: str, method_handlers: Mapping[str, 
 
 
 def _check_handlers(generic_rpc_handlers: Iterable[Any]) -> None:
-    """Raises AttributeError unless all of them can find the handler for a call."""
+    """Raise AttributeError unless each handler has the method `service` of a `grpc.GenericRpcHandler`."""
     for handler in generic_rpc_handlers:
         if not hasattr(handler, "service"):
             raise AttributeError(f"{handler!r} has no method `service`, so it is no grpc.GenericRpcHandler")

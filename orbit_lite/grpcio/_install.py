@@ -50,7 +50,7 @@ def install() -> None:
 
 
 class _Finder(Loader):
-    """Provides modules that exist already, and the distribution `grpcio`."""
+    """An import finder that provides our stand-ins for grpcio's private modules, and the distribution `grpcio`."""
 
     def __init__(self, modules: dict[str, ModuleType]) -> None:
         self._modules = modules
@@ -67,7 +67,7 @@ class _Finder(Loader):
         """Do nothing: the module has its members."""
 
     def find_distributions(self, context: Any = None) -> Iterator[Any]:
-        """Answer those who ask for grpcio by name: OpenTelemetry instruments nothing otherwise."""
+        """Yield a distribution `grpcio` if it is looked up by name. Without it, OpenTelemetry instruments nothing."""
         if getattr(context, "name", None) == "grpcio":
             library = sys.modules[type(context).__module__]  # importlib.metadata, or its backport
             installed = next(iter(library.MetadataPathFinder().find_distributions(context)), None)

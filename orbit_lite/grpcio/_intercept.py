@@ -21,7 +21,7 @@ class _ClientCallDetails(
 
 
 class _Over(Promise, api.Call):
-    """A call that has ended before interceptors get it."""
+    """Base class of the finished calls that interceptors get from their continuation."""
 
     def is_active(self) -> bool:
         return False
@@ -31,7 +31,7 @@ class _Over(Promise, api.Call):
 
 
 class _UnaryOutcome(_Over):
-    """A call with the reply that interceptors have left."""
+    """A successful call with its reply, as an interceptor gets it from its continuation."""
 
     def __init__(self, response: object, call: Any) -> None:
         super().__init__()
@@ -56,7 +56,7 @@ class _UnaryOutcome(_Over):
 
 
 class _FailureOutcome(_Over, api.RpcError):
-    """A call that an exception has prevented."""
+    """A failed call that stands for an exception, raised by an interceptor or while the call was made."""
 
     def __init__(self, error: Exception) -> None:
         super().__init__()

@@ -15,7 +15,7 @@ from orbit_lite import errors as _errors
 
 
 class _Subscriptable:
-    """Type stubs for grpcio make more classes generic than grpcio does. Here such annotations can be evaluated."""
+    """Lets a class be subscripted in annotations. grpcio's type stubs make more classes generic than grpcio does."""
 
     __class_getitem__: Any = classmethod(GenericAlias)
 
@@ -25,7 +25,7 @@ class _Abstract(_Subscriptable, ABC):
 
 
 def _of_shape(module: object, shape: enum.Enum, kind: str) -> Any:
-    """Return a class such as `UnaryStreamCall`, for the kind "Call"."""
+    """Return a module's class for a call shape: `UnaryStreamCall` for the shape UNARY_STREAM and the kind "Call"."""
     return getattr(module, shape.name.title().replace("_", "") + kind)
 
 
@@ -192,11 +192,14 @@ class ServicerContext(RpcContext):
 
 
 class Status(_Abstract):
-    """Has `code`, `details` and `trailing_metadata`."""
+    """The status with which a handler aborts a call. It has `code`, `details` and `trailing_metadata`."""
 
 
 class ClientCallDetails(_Abstract):
-    """Has `method`, `timeout`, `metadata`, `credentials`, `wait_for_ready` and `compression`."""
+    """Describes a call to a client's interceptor.
+
+    It has `method`, `timeout`, `metadata`, `credentials`, `wait_for_ready` and `compression`.
+    """
 
 
 @runtime_checkable
@@ -212,7 +215,7 @@ class HandlerCallDetails(Protocol):
 
 
 class RpcMethodHandler(_Abstract):
-    """Has the shape of a method, its function, and those that convert its messages."""
+    """The implementation of one method: which sides are streams, its function, and its (de)serializers."""
 
 
 class GenericRpcHandler(_Abstract):
@@ -232,7 +235,7 @@ class ServiceRpcHandler(GenericRpcHandler):
 
 
 class AuthMetadataContext(_Abstract):
-    """Has `service_url` and `method_name`."""
+    """Describes a call to a credentials plugin. It has `service_url` and `method_name`."""
 
 
 class AuthMetadataPlugin(_Abstract):
@@ -243,7 +246,7 @@ class AuthMetadataPlugin(_Abstract):
 
 
 class AuthMetadataPluginCallback(_Abstract):
-    """Takes a plugin's metadata, or its error."""
+    """The callback to which a credentials plugin passes its metadata, or its error."""
 
     def __call__(self, metadata: Any, error: Any) -> None:
         raise NotImplementedError

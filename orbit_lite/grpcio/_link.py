@@ -49,7 +49,10 @@ _open: set[Link] = set()
 
 
 class Settings:
-    """The arguments of a channel in the engine's terms. `settings_of` adds the credentials."""
+    """The target and options of a grpcio channel, converted to the settings of `orbit_lite.rpc`.
+
+    `settings_of` adds the credentials.
+    """
 
     credentials: ChannelCredentials
     shown: Credentials
@@ -87,7 +90,7 @@ class Settings:
         options.check_rest()
 
     def addresses(self) -> Any:
-        """Return the target for the balancer."""
+        """Return the balancer's target: a list of fixed addresses, or a resolver if names must be looked up."""
 
         async def resolve() -> list[Address]:
             named = endpoints_of(self.target, tls=self.credentials.tls is not None)
@@ -133,7 +136,7 @@ class _Pool(ConnectionPool):
 
 
 class Link(EndpointGroup):
-    """The connections of a channel on one loop. Any thread may make it, and read its `state`."""
+    """The connections of a channel on one event loop. Any thread may create a link, and read its `state`."""
 
     def __init__(self, settings: Settings, loop: asyncio.AbstractEventLoop) -> None:
         self.settings, self.loop, self.state = settings, loop, IDLE
@@ -217,7 +220,10 @@ class Link(EndpointGroup):
 
 
 class Links:
-    """The links of a channel. Its methods and calls refer to this object, and the connections end with it."""
+    """A channel's connections: one `Link` for each event loop that uses the channel.
+
+    The channel's multi-callables and calls keep this object alive. The connections close when it is garbage collected.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.is_closed = settings, False

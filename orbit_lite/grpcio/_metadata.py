@@ -1,4 +1,7 @@
-"""Convert between grpcio's pairs and headers. Its programs also see the user agent and most names with `grpc-`."""
+"""Convert between grpcio's metadata pairs and HTTP/2 headers.
+
+Unlike `orbit_lite.rpc`, grpcio shows programs the user agent and most names that begin with `grpc-`.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,7 @@ def pairs_of(block: HeaderBlock | None) -> tuple[Metadatum, ...]:
 
 
 def sendable(pairs: Any) -> Metadata:
-    """Return the engine's form of pairs. Raises ValueError and TypeError."""
+    """Convert grpcio's metadata pairs to a `Metadata` that can be sent. Raises ValueError and TypeError."""
     if not pairs:
         return NOTHING
     checked = []
@@ -39,7 +42,7 @@ def sendable(pairs: Any) -> Metadata:
 
 
 def text_of(value: object) -> str:
-    """Return text for text or bytes, both of which grpcio takes everywhere. Raises TypeError."""
+    """Return a str or bytes value as str, since grpcio accepts both everywhere. Raises TypeError for other types."""
     if isinstance(value, str):
         return value
     if isinstance(value, bytes):

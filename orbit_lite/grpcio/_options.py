@@ -36,7 +36,10 @@ class _Http2Config(Http2Config):
 
 
 class Options:
-    """Gives each option once, so that `check_rest` knows those without effect. Raises ValueError and TypeError."""
+    """Reads the options of a channel or a server. Raises ValueError and TypeError for invalid values.
+
+    Reading an option removes it, so that `check_rest` finds the options that have no effect.
+    """
 
     def __init__(self, options: Any, compression: Any) -> None:
         named = {text_of(name): value for name, value in reversed(list(options or ()))}  # the first one counts
@@ -63,19 +66,23 @@ class Options:
         return size if 0 <= size < LARGEST_MESSAGE else LARGEST_MESSAGE
 
     def seconds(self, name: str, default: int, least: float = 0.1, most: float = 3600.0) -> float:
-        """Return an option in milliseconds as seconds, within the bounds of the engine."""
+        """Read an option that is in milliseconds, and return it in seconds, clamped between `least` and `most`."""
         given = self.number(name, default) / 1000
         if (used := min(max(given, least), most)) != given:
             _log_once(f"the option grpc.{name} counts as {used * 1000:.0f}")
         return used
 
     def limit(self, name: str, default: int = UNLIMITED, least: float = 0.1) -> float | None:
-        """Return the same as `seconds`, or None for no limit."""
+        """Read a time limit that is in milliseconds, and return it in seconds. Return None for gRPC's "unlimited"."""
         seconds = self.seconds(name, default, least, UNLIMITED / 1000)
         return None if seconds == UNLIMITED / 1000 else seconds
 
     def transport(self, keep_alive: int) -> dict[str, Any]:
-        """Return the settings that both sides have. keep_alive: its default."""
+        """Return the settings that channels and servers have in common, as keyword arguments for their config.
+
+        Args:
+            keep_alive: the default of `grpc.keepalive_time_ms`.
+        """
         return {
             "keep_alive_interval": self.limit("keepalive_time_ms", keep_alive, SHORTEST_KEEP_ALIVE),
             "keep_alive_timeout": self.seconds("keepalive_timeout_ms", 20_000),
@@ -95,7 +102,7 @@ class Options:
         )
 
     def check_rest(self) -> None:
-        """Log the options that nobody has asked for. Raises NotImplementedError if one may concern security."""
+        """Warn about each option that was not read. Raises NotImplementedError if it may concern security."""
         for name in self._left:
             if _SECURITY.search(name):
                 missing(f"option {name}, and does not ignore what concerns security")()

@@ -41,7 +41,7 @@ _SHAPES = "unary_unary", "unary_stream", "stream_unary", "stream_stream"
 
 
 class _HandlerState:
-    """A call as its handler's context has it now."""
+    """Stands in for grpcio's private state of a served call. It reads the current values from the handler's context."""
 
     def __init__(self, context: ThreadContext) -> None:
         self._context = context
@@ -64,7 +64,7 @@ class _HandlerState:
 
 
 class _CallEvent:
-    """The request's headers, as a handler's context has them."""
+    """Stands in for grpcio's private event of a new call. It gives the request's method, host and metadata."""
 
     def __init__(self, context: ThreadContext) -> None:
         self.context = context
@@ -106,7 +106,7 @@ def _code_number(state: _HandlerState) -> int:
 
 
 class _ChannelCore:
-    """The connectivity of a channel, as a number."""
+    """Stands in for the C core of a grpcio channel. It only reports the connectivity state, as a number."""
 
     def __init__(self, channel: _channel.Channel | AioChannel) -> None:
         self._channel = channel
@@ -120,7 +120,7 @@ class _ChannelCore:
 
 
 class _CompositeChannelCredentials:
-    """The plugins of a channel's credentials."""
+    """Stands in for grpcio's C object of composite credentials. It only exposes the metadata plugins."""
 
     def __init__(self, credentials: ChannelCredentials) -> None:
         wrappers = [SimpleNamespace(_metadata_plugin=plugin) for plugin in credentials.plugins]
@@ -132,7 +132,7 @@ def _core_of_credentials(credentials: ChannelCredentials) -> object:
 
 
 class _CallCore:
-    """Both the state and the core of a call. With them, YDB reads the next reply of a stream without waiting."""
+    """Stands in for the private state and the C core of a grpcio call. YDB uses both to read without blocking."""
 
     fork_epoch = 0
     response: Any = None
@@ -160,14 +160,17 @@ def _core_of_call(call: _channel._MultiThreadedRendezvous) -> object:
 
 
 def _handle_event(reply: object, state: _CallCore, response_deserializer: object) -> tuple[()]:
-    """Note the reply that `operate` has read. Return the callbacks that are due: the call runs them itself."""
+    """Store the reply that `_CallCore.operate` has read. Return no callbacks, since the call runs them itself."""
     state.due.discard(_RECEIVE)
     state.response = None if reply is END else reply
     return ()
 
 
 def _is_older(ours: str, generator: str) -> bool:
-    """Compare only major versions: generated files have used the same few names since 1.63."""
+    """Return whether our version is older than that of a file's generator.
+
+    Only major versions are compared, since generated files have used the same few names since 1.63.
+    """
     return int(ours.partition(".")[0]) < int(generator.partition(".")[0])
 
 

@@ -1,10 +1,11 @@
-"""One call of a client, for both APIs.
+"""The state and work of one client call, which the synchronous and the asyncio API share.
 
-Its work runs on the link's loop. The program's side is written once, as coroutines: in `ThreadRpc` they block instead
-of waiting. The two sides share only lists and dicts, whose operations are atomic, so they need no lock.
+The network side of a call runs on the event loop of its `Link`. The program's side is written once, as coroutines. In
+`ThreadRpc` these block instead of waiting. The two sides share only lists and dicts, whose operations are atomic, so
+they need no lock.
 
-Waking another thread costs as much as a small call. So each waiter leaves its condition, and the side that changes
-something wakes only those whose condition holds. A waiter checks its condition again after it has left it.
+Waking another thread costs as much as a small call. So each waiter registers its condition, and the side that changes
+something wakes only the waiters whose condition holds. A waiter checks its condition again after it has registered it.
 """
 
 from __future__ import annotations
@@ -60,7 +61,12 @@ OVERHEAD = 2048
 
 
 class Outcome(NamedTuple):
-    """How a call has ended. is_withdrawn: the program has cancelled it."""
+    """How a call has ended.
+
+    Attributes:
+        tail: the server's trailers. None if this side has ended the call.
+        is_withdrawn: whether the program has cancelled the call.
+    """
 
     code: Any
     details: str
@@ -73,7 +79,13 @@ class _AuthContext(namedtuple("Fields", "service_url method_name"), AuthMetadata
 
 
 class _Course(Course):
-    """picked: the endpoint that the fast path has chosen. is_sent: the request is on its way there."""
+    """The attempts of a grpcio call. The first attempt continues what the fast path has begun.
+
+    Attributes:
+        picked: the endpoint that the fast path has chosen, if any.
+        is_sent: whether the fast path has sent the request to that endpoint.
+        target: the headers and size limits for all attempts.
+    """
 
     picked: Any
     is_sent: bool
@@ -103,7 +115,10 @@ class _Course(Course):
 
 
 class Rpc:
-    """A call that its own loop uses. Raises ValueError and TypeError for its metadata."""
+    """A client call, for a program that runs on the call's event loop. `ThreadRpc` adapts it to other threads.
+
+    Raises ValueError and TypeError for malformed metadata.
+    """
 
     head: HeaderBlock | None = None
     is_open = False  # whether its headers were sent
@@ -176,7 +191,11 @@ class Rpc:
             return END
 
     async def write(self, request: object, ahead: int = 0) -> bool:
-        """Send a request, or END. Return False if the call has ended before. ahead: bytes that may stay queued."""
+        """Send a request, or END. Return False if the call has ended before.
+
+        Args:
+            ahead: the bytes of requests that may stay queued when this returns.
+        """
         data: Any = END if request is END else self._serialize(request)
         if ahead or data is END or len(data) > SLICE or not self._send_here(data):
             self._requests.append(data)
@@ -191,7 +210,7 @@ class Rpc:
         return not (self.ends and self._requests)
 
     def _send_here(self, data: bytes) -> bool:
-        """Send a request without the attempt's task, or return False."""
+        """Try to send a request directly, not through the sending task. Return whether it was sent."""
         return self._send_now(data, uses_turn=True)
 
     async def read(self) -> Any:
@@ -207,7 +226,7 @@ class Rpc:
         return self._deserialize(data)
 
     def want_status(self) -> None:
-        """Let the call end though replies are unread."""
+        """Let a streaming call end although replies are unread, since the program waits for its status."""
         if not self.ends and self.method.server_streaming:
             self._wants_status = True
             self._notify_loop()
@@ -254,7 +273,7 @@ class Rpc:
     # ---------------------------------------------------------------- the loop's side
 
     def change(self, is_met: Callable[[], object] = bool) -> Wakeup:
-        """Return the wait for a condition, or for the end of the call."""
+        """Return an awaitable that completes when `is_met` holds, or when the call ends."""
         waiter = Wakeup(self.link.loop)
         self._waiters[waiter] = is_met
         return waiter
@@ -469,7 +488,11 @@ class Rpc:
             self._sending = None
 
     def _send_now(self, data: bytes, uses_turn: bool = False) -> bool:
-        """Send a request unless it has to wait. uses_turn: see `DrivenCall.send_now`."""
+        """Send a request unless it has to wait, and return whether it was sent.
+
+        Args:
+            uses_turn: the caller is a task, which must let other tasks run from time to time.
+        """
         call = self._sending
         try:
             if call is None or self._requests or self.ends or not call.send_now(data, uses_turn=uses_turn):
@@ -482,7 +505,7 @@ class Rpc:
 
 
 class BaseCall:
-    """What the program's call objects share in both APIs."""
+    """Base class of the call objects that programs get, in the synchronous and the asyncio API."""
 
     _rpc: Rpc
 
@@ -510,7 +533,7 @@ class BaseCall:
 
 
 class _Blocked:
-    """A thread that waits, in the shape of a `Wakeup`."""
+    """A lock on which a thread waits. It has the methods of a `Wakeup`, so the loop wakes threads and tasks alike."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -519,7 +542,7 @@ class _Blocked:
 
 
 class ThreadRpc(Rpc):
-    """A call that threads use."""
+    """A client call for a program that runs in other threads than the call's event loop. Its waits block."""
 
     def _on_loop(self, work: Callable[[], object]) -> None:
         self.link.loop.call_soon_threadsafe(work)
@@ -544,7 +567,7 @@ class ThreadRpc(Rpc):
         self.wait(is_met)
 
     def wait(self, is_met: Callable[[], object] = bool, timeout: float | None = None) -> bool:
-        """Block as `until` waits. Return False if the time has passed first."""
+        """Block until `is_met` holds or the call has ended. Return False if the timeout passes first."""
         at = inf if timeout is None else monotonic() + timeout
         while not self.ends and not is_met():
             if (left := at - monotonic()) <= 0:

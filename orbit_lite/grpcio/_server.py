@@ -1,4 +1,4 @@
-"""What the servers of both APIs share, and the synchronous one."""
+"""The synchronous server, and the base class that it shares with the server for asyncio."""
 
 from __future__ import annotations
 
@@ -62,7 +62,10 @@ def _config_of(options: Options) -> ServerConfig:
 
 
 class BaseServer:
-    """Subclasses say how interceptors run, and which handlers need a thread."""
+    """Base class of both servers: keeps the ports and handlers, and dispatches calls.
+
+    Subclasses decide how interceptors run, and which handlers need a thread.
+    """
 
     #: What `time_remaining` returns without a deadline.
     _no_deadline: float | None = None
@@ -134,7 +137,7 @@ class BaseServer:
             await self._engine.adopt(take_over(bound), tls)
 
     async def _begin_stop(self, grace: float | None, done: Callable[[], object]) -> None:
-        """Return once new calls are refused."""
+        """Begin to stop the server, and return once new calls are refused. `done` is called when it has stopped."""
 
         async def stop() -> None:
             if grace:
@@ -176,7 +179,12 @@ class BaseServer:
             self._running.discard(call)
 
     async def _answer(self, call: DrivenServerCall, handler: Any, behavior: Any, data: bytes | None) -> None:
-        """Run a handler in a thread. data: its only request."""
+        """Run a handler in a thread, and send its replies.
+
+        Args:
+            behavior: the handler's function.
+            data: the only request. None if the requests are a stream.
+        """
         loop = call.stream.loop
         context = self._thread_context(call, handler, self._packed, self._no_deadline)
         pool = getattr(behavior, "experimental_thread_pool", None) or self._pool

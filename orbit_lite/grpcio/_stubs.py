@@ -1,4 +1,4 @@
-"""The methods of channels. They only collect their arguments: the channel's `_call` does the work."""
+"""The multi-callables that channels give to stubs. They only collect arguments: the channel's `_call` does the work."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from orbit_lite.rpc.method import Cardinality, method_of
 
 
 class Stub:
-    """A method of a channel."""
+    """Base class of multi-callables: one gRPC method on one channel, with its (de)serializers."""
 
     shape: Cardinality
 
@@ -24,7 +24,7 @@ class Stub:
 
 
 def maker(kind: type[Stub]) -> Callable[..., Any]:
-    """Return the method of a channel that makes stubs of a class."""
+    """Return a channel's method such as `unary_unary`, which creates multi-callables of the class `kind`."""
 
     def make(
         self: Any,
@@ -39,7 +39,7 @@ def maker(kind: type[Stub]) -> Callable[..., Any]:
 
 
 class OneRequest(Stub):
-    """Begins a call with one request, and does not wait."""
+    """A multi-callable that begins a call with one request, and returns the call without waiting."""
 
     def __call__(
         self,
@@ -55,7 +55,7 @@ class OneRequest(Stub):
 
 
 class ManyRequests(Stub):
-    """Begins a call with a stream of requests, and does not wait."""
+    """A multi-callable that begins a call with a stream of requests, and returns the call without waiting."""
 
     def __call__(
         self,

@@ -1,4 +1,4 @@
-"""What the synchronous API adds: one event loop in a thread, and other threads for the program's callbacks.
+"""The threads of the synchronous API: one that runs the shared event loop, and others for the program's callbacks.
 
 The program's code may block, so it does not run on that loop.
 """
@@ -57,7 +57,10 @@ def shared_loop() -> asyncio.AbstractEventLoop:
 
 
 def can_wait_for(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether the loop runs while this thread waits. A finalizer may run in its thread, or after its end."""
+    """Return whether this thread may block on the loop, because the loop keeps running meanwhile.
+
+    A finalizer may not: it can run in the loop's own thread, or after the loop has ended.
+    """
     return running_loop() is not loop and not is_borrowing(loop) and not sys.is_finalizing() and not loop.is_closed()
 
 
@@ -76,7 +79,10 @@ async def _idle(start: Future[asyncio.AbstractEventLoop], end: asyncio.Event) ->
 
 
 class _ThreadEach(ThreadPoolExecutor):
-    """Looks up names. Unlike its base it still works during `atexit`, when exporters send their last data."""
+    """An executor for DNS lookups that starts a thread for each job.
+
+    Unlike its base class it still works during `atexit`, when exporters send their last data.
+    """
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         future: Future[T] = Future()
@@ -85,7 +91,7 @@ class _ThreadEach(ThreadPoolExecutor):
 
 
 def fulfil(future: Future[T], work: Callable[[], T]) -> None:
-    """Give a future the outcome of the work, unless it is cancelled."""
+    """Run `work`, and set its result or exception on the future. Do nothing if the future is cancelled."""
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(work())
@@ -102,7 +108,7 @@ def call_back(callback: Callable[..., object], *args: object) -> None:
 
 
 def complete(work: Coroutine[Any, Any, T]) -> T:
-    """Return the result of a coroutine that blocks where it would wait otherwise."""
+    """Run a coroutine to its end without an event loop, and return its result. It may block, but must not suspend."""
     try:
         work.send(None)
     except StopIteration as stop:
@@ -112,7 +118,7 @@ def complete(work: Coroutine[Any, Any, T]) -> T:
 
 
 class Worker:
-    """Runs callbacks in order, in a thread that exists while there are some."""
+    """Runs callbacks in order, in a thread that exists only while there are callbacks to run."""
 
     def __init__(self) -> None:
         self._reset()

@@ -19,7 +19,11 @@ _CIPHERS_VARIABLE = "GRPC_SSL_CIPHER_SUITES"
 
 
 def context_of(roots: bytes | None, key: bytes | None, chain: bytes | None, *, is_server: bool) -> ssl.SSLContext:
-    """Return a context. roots: None = a client trusts the usual CAs, a server asks for nothing. Raises ValueError."""
+    """Return a TLS context for certificates and a key in PEM. Raises ValueError.
+
+    Args:
+        roots: the trusted CAs. With None, a client trusts the usual CAs, and a server asks for no certificate.
+    """
     try:
         if roots is None and not is_server:
             context = client_context(os.environ.get(_ROOTS_VARIABLE) or None)
@@ -72,7 +76,10 @@ def names_in(certificate: Any) -> tuple[list[str], list[str]]:
 
 
 class ServerTls(FixedCredentials):
-    """Asks `fetch` for another configuration before each handshake. Raises ValueError."""
+    """A server's TLS credentials, which call `fetch` for a new configuration before each handshake.
+
+    Raises ValueError if the first configuration is invalid.
+    """
 
     def __init__(self, configuration: Any, fetch: Callable[[], Any], *, is_mutual: bool) -> None:
         super().__init__(None)

@@ -1,4 +1,7 @@
-"""Calls behind interceptors. A task runs those, and the call then stands for whatever they have returned."""
+"""The calls of an asyncio channel that has interceptors.
+
+A task runs each interceptor. The call object then delegates to the call or the reply that the interceptor has returned.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,12 @@ from orbit_lite.rpc.method import Cardinality
 
 
 class _Intercepted:
-    """One interceptor's call. begin: starts the call inside it, from details and a request."""
+    """A call that passes through one interceptor.
+
+    Args:
+        intercept: the interceptor's method.
+        begin: starts the inner call, from details and a request.
+    """
 
     _inner: Any = None  # the last call that the interceptor has begun, or the one that it has returned
 
@@ -122,7 +130,7 @@ class _Reads(_Intercepted):
 
 
 class _Writes(_Intercepted):
-    """Interceptors get what the program writes as an iterator."""
+    """An intercepted call with a stream of requests. Interceptors get the written requests as an iterator."""
 
     def __init__(self, intercept: Any, begin: Any, details: Any, request: Any, loop: Any) -> None:
         self._has_iterator, self._is_written = request is not None, False

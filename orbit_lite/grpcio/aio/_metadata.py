@@ -7,7 +7,7 @@ from typing import Any
 
 
 class Metadata(Collection[Any]):
-    """Keys with several values each. Iteration yields pairs; `[]` concerns the first value of a key."""
+    """A call's metadata, in which a key may have several values. Iteration yields pairs; `[]` uses the first value."""
 
     def __init__(self, *args: tuple[str, Any]) -> None:
         self._values: dict[str, list[Any]] = {}

@@ -1,13 +1,13 @@
-"""The memory that streams hold while they wait, and the one budget for it of a server, a pool or a channel.
+"""Bound the memory that waiting streams use. Each server, pool or channel has one budget for all its connections.
 
-A stream holds what has arrived and was not read. On a server it also holds an incomplete request, and a reply that its
-client has no room for. A client's own requests do not count: its program decides how many it makes.
+A stream counts the data that has arrived and was not read. On a server it also counts an incomplete request, and a
+reply that its client has no room for. A client's own requests do not count: its program decides how many it makes.
 
 While the budget fills, peers are slowed down: connections offer smaller windows, and a server starts no handler for a
-client that is behind with its unary replies. Only above the budget does a stream end.
+client that is behind with its unary replies. A stream is ended (evicted) only when the budget is exceeded.
 
-Large messages between prompt peers are on their way and do not wait. A server lets calls with large replies take turns,
-and excuses what turns cannot hold back, until the connection stalls.
+Large messages that keep moving are treated differently. A server lets calls with large replies take turns. The bytes
+that turns cannot limit are *excused*: they may exceed the budget until their connection stalls.
 """
 
 from __future__ import annotations
@@ -30,7 +30,12 @@ PATIENCE = 2.0
 
 
 class Reply(NamedTuple):
-    """A large reply on its way. original: bytes that its handler holds besides."""
+    """A large reply that a server is sending.
+
+    Attributes:
+        size: the bytes of the encoded reply.
+        original: further bytes that the handler keeps meanwhile, for the message that it has encoded.
+    """
 
     method: str | None
     size: int
@@ -38,7 +43,7 @@ class Reply(NamedTuple):
 
 
 class Holder(Protocol):
-    """A stream, as the budget sees it."""
+    """A stream whose memory counts in the budget, and which the budget can end."""
 
     def evict(self, reason: str) -> None: ...
 
@@ -48,7 +53,7 @@ _EMPTY: dict[Any, Any] = {}
 
 
 class Load:
-    """The bytes that the streams of all connections hold.
+    """A memory budget: counts the bytes that the streams of all connections buffer, and ends streams above the limit.
 
     Args:
         setting: the name of the limit, for errors.
@@ -76,7 +81,7 @@ class Load:
     ) -> None:
         self.limit = limit
         self.size = 0
-        #: The size above which windows are kept small. The rest is for what peers may send all the same.
+        #: The size above which windows are kept small. The rest of the limit is for data that peers may still send.
         self.tight = limit // 4
         #: For the windows of streams on long links.
         self.reserve = Reserve(limit // 2)
@@ -97,7 +102,10 @@ class Load:
         self._on_eviction = on_eviction
 
     def enforce(self) -> None:
-        """End streams until the rest fits: the largest, on the connection that holds most, of the peer with most."""
+        """End streams until the memory in use fits the limit.
+
+        Each step picks the peer that uses the most memory, then its fullest connection, then the largest stream there.
+        """
         while self.size > self.limit and (liable := self._liable()):
             by_owner: Counter[object] = Counter()
             for backlog in self.backlogs:
@@ -110,7 +118,10 @@ class Load:
             self._evict(fullest, stream)
 
     def _liable(self) -> list[Backlog]:
-        """Return the backlogs that may lose a stream: only stalled ones if the excess is on its way."""
+        """Return the connections that may lose a stream.
+
+        If only excused bytes exceed the limit, these are just the stalled connections.
+        """
         excused = sum(backlog.excused for backlog in self.backlogs if backlog not in self.stalled)
         return [backlog for backlog in self.backlogs if self.size - excused > self.limit or backlog in self.stalled]
 
@@ -120,7 +131,11 @@ class Load:
         asyncio.get_running_loop().call_later(PATIENCE, self._check, moved, context=Context())
 
     def _check(self, moved: dict[Backlog, int]) -> None:
-        """Find the stalled connections while memory is short. moved: their progress at the last check."""
+        """Find the stalled connections, and repeat this check while memory is short.
+
+        Args:
+            moved: for each connection, the bytes that it had transferred at the last check.
+        """
         if self.size > self.tight:
             self.stalled = {backlog for backlog, before in moved.items() if backlog.moved - before < PACE * PATIENCE}
             self.turns_from = min(self.turns_from + self.limit // 8, self.limit * 7 // 8)
@@ -132,10 +147,10 @@ class Load:
             backlog.give_turn()
 
     def admit(self, backlog: Backlog, stream: Holder) -> None:
-        """Like `enforce`, for a stream that has added a reply.
+        """Enforce the limit after a stream has added a reply.
 
-        Any number of handlers may reply in one turn of the loop. If each reply displaced an older one, all would be in
-        memory together. So once an eighth of the budget has been displaced in a turn, the new reply gives way.
+        Any number of handlers may reply in one turn of the loop. If each reply evicted an older reply, all would be in
+        memory together. So once an eighth of the budget has been evicted in a turn, the new stream is ended instead.
         """
         if self.size > self.tight and not self._is_watching:
             self._watch()
@@ -153,10 +168,14 @@ class Load:
 
 
 class Backlog(Watchers):
-    """One connection's part of a load. New calls `wait` while it is full, and wake one after the other.
+    """One connection's share of the memory budget (`Load`).
 
-    max_unsent: bytes of waiting replies that fill it. None = only unary replies do, which no client leaves unread for
-    long, at an eighth of what the budget has left.
+    The backlog is full when too many replies wait for the client to read them. New calls then `wait`, and later wake
+    one after the other.
+
+    Args:
+        max_unsent: the bytes of waiting replies at which the backlog is full. With None, that is an eighth of what the
+            budget has left, and only unary replies count, since no client leaves those unread for long.
     """
 
     __slots__ = (
@@ -187,7 +206,7 @@ class Backlog(Watchers):
         #: A server's large messages on their way: replies, and the bytes of incomplete requests.
         self.replies: dict[Holder, Reply] = _EMPTY
         self.requests: dict[Holder, int] = _EMPTY
-        #: Bytes that have arrived, and that the peer took of waiting messages.
+        #: The connection's progress: bytes received, plus the bytes of waiting messages that the peer has read.
         self.moved = 0
         self._turns: dict[asyncio.Future[None], str | None] = _EMPTY
         #: Time of the event loop up to which the peer has kept reading, see `took`.
@@ -197,7 +216,7 @@ class Backlog(Watchers):
         self._next: asyncio.Handle | None = None
 
     def hold(self, stream: Holder, size: int) -> None:
-        """Count `size` more bytes, at least one. The caller must enforce the budget afterwards."""
+        """Charge `size` more bytes, at least one, to a stream. The caller must enforce the budget afterwards."""
         self.held = self.held or {}
         self.held[stream] = self.held.get(stream, 0) + size
         self.size += size
@@ -205,7 +224,7 @@ class Backlog(Watchers):
         self.load.backlogs[self] = None
 
     def free(self, stream: Holder, size: int) -> None:
-        """Undo `hold`, unless the stream was forgotten."""
+        """Subtract `size` bytes from a stream's charge. Does nothing if the stream has none, as after `forget`."""
         before = self.held.get(stream)
         if before is None:
             return
@@ -219,26 +238,33 @@ class Backlog(Watchers):
         self.load.size -= size
 
     def forget(self, stream: Holder) -> None:
-        """Free all that a stream holds."""
+        """Remove all of a stream's bytes from the budget."""
         self.free(stream, self.size)
         self.end_request(stream)
         self.end_reply(stream)
 
     @property
     def excused(self) -> int:
-        """Bytes that may exceed the budget: requests, which `max_unfinished` bounds, one reply, and all originals."""
+        """The bytes that may exceed the budget while this connection makes progress.
+
+        These are the large incomplete requests, which `max_unfinished` bounds, the largest reply that is being sent,
+        and the unencoded originals of all such replies.
+        """
         replies = self.replies.values()
         largest = max((reply.size for reply in replies), default=0)
         return min(self.size, sum(self.requests.values()) + largest + sum(reply.original for reply in replies))
 
     def busy_methods(self) -> set[str | None]:
-        """Return the methods whose new calls must wait for their turn. No call waits behind a stalled reply."""
+        """Return the methods whose new calls must wait, because memory is short and a large reply is being sent.
+
+        No call waits on a stalled connection.
+        """
         if self.load.size <= self.load.turns_from or self in self.load.stalled:
             return set()
         return {reply.method for reply in self.replies.values()}
 
     async def wait_for_turn(self, method: str | None) -> None:
-        """Wait until a method is not busy."""
+        """Wait until `method` is no longer among the `busy_methods`."""
         turn = asyncio.get_running_loop().create_future()
         self._turns = self._turns or {}
         self._turns[turn] = method
@@ -263,7 +289,7 @@ class Backlog(Watchers):
         self.requests[stream] = size
 
     def end_request(self, stream: Holder) -> None:
-        """Undo `begin_request`."""
+        """Record that a stream no longer waits for the rest of a large request."""
         self.requests.pop(stream, None)
 
     def begin_reply(self, stream: Holder, reply: Reply) -> None:
@@ -278,7 +304,7 @@ class Backlog(Watchers):
             asyncio.get_running_loop().call_soon(self.give_turn)
 
     def count_reply(self, size: int, *, is_unary: bool) -> None:
-        """Note that a reply of `size` bytes begins to wait. A negative size says that it waits no more."""
+        """Add `size` to the bytes of unsent replies, and update `is_full`. A negative size subtracts."""
         if self._max_unsent is not None:
             self._unsent += size
             self.is_full = self._unsent >= self._max_unsent
@@ -298,6 +324,6 @@ class Backlog(Watchers):
                 return
 
     def took(self, size: int, now: float) -> None:
-        """Note that the peer has read `size` bytes: this gives it a second for each PACE of them."""
+        """Record that the peer has read `size` bytes. Each PACE bytes postpone its stall timeout by a second."""
         self.moved += size
         self.taken_at = min(now, self.taken_at + size / PACE)

@@ -6,7 +6,7 @@ import enum
 
 
 class State(enum.IntEnum):
-    """Streams that are open go on in every state before ENDED."""
+    """The state of a connection. Open streams continue in every state before ENDED."""
 
     #: The peer's SETTINGS have not arrived.
     CONNECTING = enum.auto()

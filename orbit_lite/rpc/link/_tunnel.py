@@ -14,7 +14,7 @@ P = TypeVar("P", bound=asyncio.BufferedProtocol)
 
 
 class Tunnel(asyncio.Protocol):
-    """The protocol of a socket until the proxy has answered."""
+    """Speaks HTTP/1.1 on a socket to a proxy, until the proxy has opened the tunnel."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)
@@ -29,7 +29,13 @@ class Tunnel(asyncio.Protocol):
         self._changed.set()
 
     async def open(self, target: str, authorization: bytes | None, make: Callable[[], P]) -> P:
-        """Return a protocol that is connected to the target, `HOST:PORT`. Raises OSError."""
+        """Ask the proxy for a tunnel, then attach a new protocol to the socket and return it. Raises OSError.
+
+        Args:
+            target: the server, as `HOST:PORT`.
+            authorization: the value of the header Proxy-Authorization.
+            make: creates the protocol.
+        """
         try:
             await self._ask(target.encode("idna"), authorization)
             protocol = make()

@@ -29,7 +29,11 @@ __all__ = [
 
 
 class StreamReset(Exception):
-    """A RST_STREAM ended the stream. reason: why this side had to send it, if it did."""
+    """A RST_STREAM ended the stream.
+
+    Args:
+        reason: why this side had to send the reset, if it did.
+    """
 
     def __init__(self, code: int, *, by_peer: bool, reason: str | None = None) -> None:
         super().__init__(
@@ -48,8 +52,10 @@ class StreamReset(Exception):
 class ConnectionEnded(Exception):
     """The connection ended before the stream did.
 
-    processed: False if the peer certainly ignored the stream. by_us: this side closed the connection without an error.
-    is_calm_asked: the peer asked for fewer requests.
+    Args:
+        processed: False if the peer certainly ignored the stream.
+        by_us: this side closed the connection without an error.
+        is_calm_asked: the peer asked for fewer requests (ENHANCE_YOUR_CALM).
     """
 
     def __init__(
@@ -62,7 +68,7 @@ class ConnectionEnded(Exception):
         self.by_us = by_us
 
     def again(self) -> ConnectionEnded:
-        """Return a copy to raise, as in `StreamReset.again`: the end of one connection ends many calls."""
+        """Return a fresh copy to raise, since many calls fail with this error, and each needs its own traceback."""
         return ConnectionEnded(
             self.reason, processed=self.processed, by_us=self.by_us, is_calm_asked=self.is_calm_asked
         )
@@ -91,11 +97,15 @@ Ending: TypeAlias = StreamReset | ConnectionEnded
 
 
 class ConnectionLost(errors.ConnectionLost, StreamTerminatedError):
-    """The same error, which programs written for grpclib catch, too."""
+    """The library's ConnectionLost, which programs written for grpclib also catch as StreamTerminatedError."""
 
 
 def explain(ending: Ending, *, is_late: bool) -> OrbitError:
-    """Return the caller's error for an ending. is_late: whether the call's deadline has passed."""
+    """Convert a stream's reset or a connection's end into the error that the caller gets.
+
+    Args:
+        is_late: whether the call's deadline has passed.
+    """
     if isinstance(ending, ConnectionEnded):
         if ending.by_us:
             return Cancelled(f"the connection was closed: {ending.reason}")
@@ -116,7 +126,11 @@ def was_unseen(ending: Ending) -> bool:
 
 
 def deadline_passed(executed: Executed) -> DeadlineExceeded:
-    """Return the error of a call that took too long. executed: NO if nothing was sent."""
+    """Return the error of a call that took too long.
+
+    Args:
+        executed: NO if nothing was sent.
+    """
     when = " before it was sent" if executed is Executed.NO else ""
     return DeadlineExceeded(f"the call's deadline passed{when}", executed=executed)
 

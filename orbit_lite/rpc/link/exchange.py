@@ -1,8 +1,8 @@
-"""Fast path: a request that was sent in one piece, and whose reply will probably arrive in one piece, with OK.
+"""Fast path of a unary call: a request that was sent in one piece, and whose reply will probably arrive in one piece.
 
-An exchange stands in for the call's `Stream`, and is also what its task waits for. If anything but such a reply comes,
-it creates that stream and passes the news on, so that only `Stream` has the rules for it. A reply of several frames
-comes that way, too, and `collect` takes it back.
+An `Exchange` is a cheap substitute for the call's `Stream`, and the call's task awaits it. If anything arrives other
+than a whole reply with OK, the exchange creates the `Stream` and forwards the event. So only `Stream` has the rules for
+unusual cases. A reply of several frames also goes to the stream, from which `collect` takes it.
 """
 
 from __future__ import annotations
@@ -30,11 +30,14 @@ _PREFIX_SIZE = PREFIX.size
 
 
 class Exchange(Wakeup):
-    """Await it once. If it has a `reply` then, the connection has forgotten it. If not, `collect` it.
+    """A unary request in flight. Await it once to wait for the response.
 
-    If that gives none either, continue with `stream`.
+    If `reply` is set afterwards, the call is done, and the connection has forgotten it. Otherwise call `collect`. If
+    that returns None, too, continue with `stream`.
 
-    expires: when to reset it, in monotonic seconds. max_size: most bytes of a reply.
+    Args:
+        expires: when to reset the stream, in monotonic seconds.
+        max_size: the most bytes of a reply.
     """
 
     __slots__ = ("_connection", "_id", "_stream", "expires", "head", "max_size", "reply", "tail", "ticket")
@@ -111,7 +114,7 @@ class Exchange(Wakeup):
 
 
 def deliver(responses: ResponsesReceived, connection: Connection) -> bool:
-    """Give each response of a run to its owner. Return whether the connection has fewer streams now."""
+    """Give each response of a batch to its exchange or stream. Return whether the connection has fewer streams now."""
     head, tail, streams = responses.head, responses.tail, connection.streams
     # A header block that was read before keeps the result.
     is_ok = type(head.memo) is Metadata and type(tail.memo) is Outcome and tail.memo.status is OK

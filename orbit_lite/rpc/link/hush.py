@@ -25,7 +25,11 @@ _MAY_WAIT = frozenset({PING, SETTINGS, WINDOW_UPDATE})
 
 
 class Hush:
-    """Holds back the output of `h2` while it has nothing of a call. flush: sends it, unless `holds`."""
+    """Delays a connection's output while it consists only of PING, SETTINGS and WINDOW_UPDATE frames.
+
+    Args:
+        flush: called when the delay ends. It must send the output unless `holds` returns True.
+    """
 
     __slots__ = ("_flush", "_h2", "_is_due", "_loop", "_timer")
 
@@ -65,7 +69,7 @@ class Hush:
 
 
 def _may_wait(h2: Http2) -> bool:
-    """Return whether the output has nothing of a call, and the server can go on without it."""
+    """Return whether the pending output has only control frames, and the server can keep sending without them."""
     out, at = h2.out, 0
     if len(out) > MOST_BYTES:
         return False

@@ -1,6 +1,7 @@
-"""Reads what a connection receives. It handles everything at once, up to a limit that leaves others their turn.
+"""The receiving side of a connection: turns received bytes into events.
 
-Tasks that wait for received data run after all of it was handled, so that their answers leave together.
+Events are handled at once, up to a limit after which other connections get their turn. Tasks that wait for received
+data run after all of it was handled, so that their answers leave together.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Receiver(Protocol):
 
 
 class Inbox:
-    """Reads for one connection, and checks that the peer completes in time what it has begun."""
+    """Parses the bytes that one connection receives. It also times out a peer that leaves a frame unfinished."""
 
     __slots__ = ("_connection", "_h2", "_loop", "_more", "_outbox", "_reader", "_timer", "_woken")
 
@@ -98,14 +99,14 @@ class Inbox:
                 transport.resume_reading()
 
     def read_rest(self) -> None:
-        """Handle the events that were left for later, since they arrived before the end."""
+        """Handle all postponed events now. The connection is ending, and these events arrived before its end."""
         while self._reader.has_more and self._connection.ended is None:
             self.receive(b"", self._loop.time())
 
     # ---------------------------------------------------------------- time
 
     def watch(self) -> None:
-        """Set the timer for the next time at which the peer must have completed something."""
+        """Set a timer for the peer's next time limit, such as that for finishing a frame or a header block."""
         if (when := self._reader.next_timer()) is not None:
             self._timer = self._loop.call_at(when, self._check_time)
 

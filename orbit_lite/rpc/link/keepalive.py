@@ -75,9 +75,13 @@ class Watched(Protocol):
 
 
 class KeepAlive:
-    """Watches connections. interval, timeout: seconds of silence before and after a PING.
+    """Sends PINGs on silent connections, and closes the connections that do not answer.
 
-    shared: whether several connections use it. rations: whether to send only the PINGs that any server permits.
+    Args:
+        interval: the seconds of silence before a PING.
+        timeout: the seconds that the peer has to answer a PING.
+        shared: whether several connections use this object. Then its checks may be slightly late.
+        rations: whether to send only the PINGs that any server permits.
     """
 
     __slots__ = (
@@ -146,7 +150,7 @@ class KeepAlive:
             self._look_at(first)
 
     def _due(self, connection: Watched, now: float) -> float:
-        """Test a connection, doubt it, or give it up, if it is time. Return when to check it again."""
+        """Test a connection, divert its new calls, or close it, as is due. Return when to check it again."""
         since = connection.unanswered_since
         overdue_at = math.inf if since is None else since + self._interval
         if connection.challenged_at < overdue_at <= now:
@@ -163,7 +167,11 @@ class KeepAlive:
         return min(due, overdue_at if overdue_at > now else connection.challenged_at + self._doubt)
 
     def _await_answer(self, connection: Watched, asked: float, now: float) -> float:
-        """Do what `_due` does while a PING is unanswered. asked: when it was sent."""
+        """Check a connection with an unanswered PING, and close it if the time is up. Return when to check again.
+
+        Args:
+            asked: when the PING was sent.
+        """
         if connection.gives_up_at <= now:
             recovered_at = asked + recovery_time(self._timeout)
             if recovered_at <= now or not connection.may_have_lost_packets:
@@ -179,7 +187,11 @@ class KeepAlive:
         return connection.gives_up_at
 
     def _ping_if_due(self, connection: Watched, overdue_at: float, now: float) -> float:
-        """Do what `_due` does otherwise. overdue_at: when a call will have been unanswered for the interval."""
+        """Send a PING if a connection has been silent for too long. Return when to check again.
+
+        Args:
+            overdue_at: when a call will have been unanswered for the whole interval.
+        """
         connection.pinged_at = None
         if not connection.is_worth_a_ping:
             connection.is_hurried = False

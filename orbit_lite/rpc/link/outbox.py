@@ -38,7 +38,11 @@ MAX_RECEIPTS = 16
 
 
 class Outbox:
-    """Hands the output of `h2` to the transport. streams: the open ones."""
+    """Batches the output of an HTTP/2 connection, and writes it to the transport.
+
+    Args:
+        streams: the connection's open streams. Only their number matters.
+    """
 
     __slots__ = (
         "_calls",
@@ -114,7 +118,10 @@ class Outbox:
         return len(self._receipts) < MAX_RECEIPTS and self._h2.goaway_sent is None
 
     def ask_for_receipt(self) -> int:
-        """Add a PING to the output. Return what `delivered` will be after its answer."""
+        """Add a PING to the output, whose answer proves that the peer has received all earlier bytes.
+
+        Return the value that `delivered` will have after that answer.
+        """
         sent = self.written + len(self._h2.out)
         self._h2.ping(sent.to_bytes(8))
         self._receipts += (sent,)
@@ -122,7 +129,7 @@ class Outbox:
         return sent
 
     def take_receipt(self, data: bytes) -> bool:
-        """Handle the answer to a PING. Return whether it is a receipt."""
+        """Handle the answer to a PING. Return whether it answers a PING from `ask_for_receipt`."""
         sent = int.from_bytes(data)
         if sent not in self._receipts:
             return False
@@ -132,15 +139,15 @@ class Outbox:
 
     @property
     def needs_loop(self) -> bool:
-        """Whether the transport has work left after a `flush`: bytes that the system had no room for, or its end."""
+        """Whether the event loop must run to finish a `flush`: the transport still buffers bytes, or is closing."""
         return self.is_paused or self.transport is None or self.transport.is_closing()
 
     def hush(self) -> None:
-        """From now on, let frames that no call needs wait while the peer sends: see `Hush`."""
+        """From now on, delay control frames while the peer is sending. The module `hush` says why."""
         self._hush = self._hush or Hush(self._loop, self._h2, self.flush)
 
     def close(self) -> None:
-        """Cancel what would send later."""
+        """Cancel the scheduled flushes."""
         if self.turn is not None:
             self.turn.cancel()
         if self._hush is not None:
@@ -148,7 +155,12 @@ class Outbox:
             self._hush = None  # breaks the reference cycle
 
     def sent(self, weight: int = CALL, *, is_last: bool = False) -> None:
-        """Note that a call has added to the output. is_last: it sends nothing more."""
+        """Record that a call has added to the output, and flush now or schedule a flush.
+
+        Args:
+            weight: how much the addition counts toward a full batch.
+            is_last: the call sends nothing more.
+        """
         if len(self._h2.out) >= BATCH_BYTES:
             self.flush()
             return
@@ -177,9 +189,9 @@ class Outbox:
         self._calls += not self.is_answering
 
     def sent_message(self) -> None:
-        """Note that a stream has added one of several messages. Like `sent`, but with ever larger batches.
+        """Record that a stream has added one of several messages in a row, and flush if the batch is full.
 
-        So the peer can start soon, and many messages in a row cost few system calls.
+        The batches start small and grow. So the peer can start soon, and many messages cost few system calls.
         """
         unsent = self._unsent = self._unsent + MESSAGE
         if unsent >= self.batch or len(self._h2.out) >= BATCH_BYTES:

@@ -31,7 +31,15 @@ SHARE = 0.002
 
 
 class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
-    """The protocol of a socket, and the transport of a connection."""
+    """The TLS layer of one connection: the protocol of its socket, and the transport of its HTTP/2 `Connection`.
+
+    Args:
+        make: creates the connection. It is called after the handshake.
+        host: the server's name, on a client. None on a server.
+        url: the server's address, under which a client caches the session.
+        handshakes: on a server, the object that limits and schedules its handshakes.
+        make_plain: creates the connection of a client that begins with plain HTTP/2. None refuses such a client.
+    """
 
     def __init__(
         self,
@@ -43,11 +51,6 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
         handshakes: Handshakes | None = None,
         make_plain: Callable[[], asyncio.BufferedProtocol] | None = None,
     ) -> None:
-        """make: returns the connection; called after the handshake.
-
-        host, url: the server's name and address; None on the server's side. handshakes: the server's handshakes.
-        make_plain: returns the connection of a client that begins with HTTP/2 instead of a handshake; None = refuse it.
-        """
         super().__init__()
         loop = asyncio.get_running_loop()
         self._credentials = credentials
@@ -173,7 +176,7 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self.give_up("the peer sends too much")
 
     def _speak_plainly(self, connection: asyncio.BufferedProtocol, nbytes: int) -> None:
-        """Leave the socket to a connection without TLS, which finds the first bytes in the shared buffer."""
+        """Hand the socket to a connection without TLS. Its first `nbytes` bytes are in the shared read buffer."""
         if self._handshakes is not None:
             self._handshakes.end(self)
         if self._socket is not None and not self._is_closing:
@@ -182,7 +185,10 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             connection.buffer_updated(nbytes)
 
     def _read(self) -> None:
-        """Decrypt what has arrived into the shared buffer, whose former content is in `_incoming`."""
+        """Decrypt the received bytes into the shared read buffer, and pass them to the connection.
+
+        The buffer may be overwritten, since its encrypted content was copied to `_incoming`.
+        """
         connection, tls, incoming, buffer = self._connection, self._tls, self._incoming, self._buffer
         if connection is None:
             return
@@ -299,10 +305,14 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
 
 class Handshakes:
-    """All handshakes of a server. timeout: seconds for each; most: how many may be open at once.
+    """Limits and schedules the TLS handshakes of a server, which any peer can start.
 
-    Any peer can start one. If there are too many, the host with the most loses its oldest. Together they get only a
-    share of the event loop, because one costs about a millisecond, as much as 50 calls.
+    If too many are open, the host with the most handshakes loses its oldest. All handshakes together get only a share
+    of the event loop, because each costs about a millisecond, as much as 50 calls.
+
+    Args:
+        timeout: the seconds that a handshake may take.
+        most: how many handshakes may be open at once.
     """
 
     def __init__(self, timeout: float, most: int) -> None:

@@ -28,5 +28,12 @@ class ConnectionSettings:
 
 @lru_cache(8)
 def client_memory(limit: int, most: int) -> HeaderMemory:
-    """Return the header memory of all clients. Threads may share it, since each change is one dictionary step."""
+    """Return the cache of header blocks that all clients with these limits share.
+
+    Threads may share the cache, since each change is a single dictionary operation.
+
+    Args:
+        limit: the most bytes of a header block.
+        most: the most fields of a header block.
+    """
     return HeaderMemory(limit, most)

@@ -46,7 +46,7 @@ def read_buffer(loop: asyncio.AbstractEventLoop) -> memoryview:
 
 
 def has_unread(transport: asyncio.BaseTransport) -> bool:
-    """Return whether the system holds bytes of a connection, or its end, that the event loop has not read."""
+    """Return whether the socket has data, or an end of file, that the event loop has not read yet."""
     held = transport.get_extra_info("socket")
     descriptor = -1 if held is None else held.fileno()
     if descriptor < 0:
@@ -77,9 +77,10 @@ def last_words(transport: asyncio.BaseTransport, buffer: memoryview) -> Iterator
 
 
 def disconnect(held: socket.socket | None) -> None:
-    """Put an unconnected socket in the place of this one, so that only other processes hold its connection or port.
+    """Detach this process from a socket, so that only other processes keep its connection or port.
 
-    Closing its transport would also remove it from the event loop's selector, which a child shares with its parent.
+    This puts an unconnected socket under the same descriptor. Closing the transport would also remove the socket from
+    the event loop's selector, which a forked child shares with its parent.
     """
     if held is not None and held.fileno() >= 0:
         with suppress(OSError), socket.socket(unix_family()) as unconnected:
@@ -87,13 +88,13 @@ def disconnect(held: socket.socket | None) -> None:
 
 
 def keep_from_children(listener: socket.socket) -> socket.socket:
-    """Let no child that this process forks from now on hold the socket, which is returned."""
+    """Arrange that children forked from now on do not inherit this socket. Return the socket."""
     reset_after_fork[listener] = disconnect
     return listener
 
 
 def peer_of(transport: asyncio.BaseTransport) -> Peer:
-    """Return who is at the other end."""
+    """Return the address, certificate and identity of a transport's peer."""
     address = transport.get_extra_info("peername")
     certificate = transport.get_extra_info("peercert") or None
     identity = transport.get_extra_info("identity")

@@ -30,7 +30,11 @@ _SOON = 60.0
 
 
 class Expiring(Protocol):
-    """Something with a deadline. expires: a monotonic time, None = never. `expire` is called after that."""
+    """An object with a deadline, whose `expire` is called once the deadline has passed.
+
+    Attributes:
+        expires: the deadline as a monotonic time. None means never.
+    """
 
     expires: float | None
 
@@ -38,9 +42,12 @@ class Expiring(Protocol):
 
 
 class Expiry:
-    """Expires open calls without storing their deadlines: it scans them all when the earliest may expire.
+    """Expires open calls without storing their deadlines: it scans all calls when the earliest may expire.
 
-    This suits objects that are short-lived, numerous and hardly ever late. open_now: returns those that are open.
+    This suits objects that are short-lived, numerous and hardly ever late.
+
+    Args:
+        open_now: returns the calls that are open.
     """
 
     __slots__ = ("_handle", "_open", "earliest", "loop")
@@ -92,7 +99,12 @@ class Expiry:
 
 
 class Timer:
-    """A deadline with a callback. key: its monotonic time. bucket: has the timer until it fires or is cancelled."""
+    """A callback that is scheduled for a deadline. `Timers.start` creates it.
+
+    Args:
+        key: the deadline, as a monotonic time.
+        bucket: the set that contains this timer until it fires or is cancelled.
+    """
 
     __slots__ = ("_bucket", "_callback", "_key", "_timers", "expires")
 
@@ -120,7 +132,7 @@ class Timer:
 
 
 class Timers(Expiry):
-    """The expiry of calls that nothing else lists."""
+    """An `Expiry` that keeps its own set of timers, for calls that no connection or server keeps a list of."""
 
     __slots__ = ("_bucket",)
 

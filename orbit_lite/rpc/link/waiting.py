@@ -16,7 +16,11 @@ PACE = 4096
 
 
 class Places:
-    """Gives out places, first come, first served. free: returns how many places are free now."""
+    """A fair semaphore for a connection's concurrent streams: calls get their places in the order of their arrival.
+
+    Args:
+        free: returns how many places are free now.
+    """
 
     __slots__ = ("_free", "offers", "waiters")
 
@@ -67,7 +71,7 @@ class Places:
 
 
 class Watchers:
-    """Tasks that wait for a change and then check again."""
+    """A list of tasks that wait for a change. After `wake`, each task must check its condition again."""
 
     __slots__ = ("_futures",)
 

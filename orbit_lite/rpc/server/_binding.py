@@ -30,9 +30,10 @@ def listen_near(host: str, port: int) -> socket.socket:
 
 
 def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socket:
-    """Return a bound socket, so that we know the port before we serve on it. Raises IoError.
+    """Return a listening socket, so that the port is known before the server starts. Raises IoError.
 
-    option: the command-line option that sets the port.
+    Args:
+        option: the command-line option that sets the port, for the error's message.
     """
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)

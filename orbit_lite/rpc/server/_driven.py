@@ -1,4 +1,4 @@
-"""The interface of a server for `orbit_lite.grpcio`, which finds handlers, binds ports and queues replies itself."""
+"""The server that `orbit_lite.grpcio` uses. That package finds handlers, binds ports and queues replies itself."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from orbit_lite.rpc.wire.headers import RequestHead
 
 
 class DrivenServerCall(ServerCall[bytes, bytes]):
-    """A call of any path. Its handler sets `method` once it knows the shape."""
+    """A served call of any path, with raw bytes as messages. Its handler sets `method` once it knows the method."""
 
     __slots__ = ()
 
     @property
     def request_head(self) -> RequestHead:
-        """What the request's headers say."""
+        """The parsed headers of the request."""
         return self._head
 
     @property
@@ -37,16 +37,19 @@ class DrivenServerCall(ServerCall[bytes, bytes]):
         self._frame = partial(self._served.frame, packed=encoding)  # type: ignore[call-arg]
 
     def send_now(self, message: bytes) -> bool:
-        """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
+        """Send a stream's reply if that needs no wait, and return whether it was sent. Raises like `send_message`."""
         return self._send_now(message)
 
     def send_if_room(self, message: bytes) -> bool:
-        """Like `send_now`, but the reply leaves together with the next one, which must be ready."""
+        """Buffer a reply, to be written together with the next reply. Return False if it would have to wait.
+
+        The caller must have the next reply ready.
+        """
         return self._send_if_room(message)
 
 
 class _AnyPath(dict[str, Route]):
-    """One route for all paths."""
+    """A routing table that returns the same route, stored under "", for every path."""
 
     def __contains__(self, path: object) -> bool:
         return True
@@ -56,7 +59,12 @@ class _AnyPath(dict[str, Route]):
 
 
 class DrivenServer(Server):
-    """Gives every call to one handler. max_receive, max_send: most bytes of a message."""
+    """A server that gives every call to one handler.
+
+    Args:
+        max_receive: the most bytes of a request.
+        max_send: the most bytes of a reply.
+    """
 
     def __init__(
         self,

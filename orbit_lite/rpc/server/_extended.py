@@ -21,7 +21,7 @@ from orbit_lite.rpc.wire.metadata import Metadata, MetadataLike, as_metadata
 
 
 class ExtendedCall(ServerCall[Any, Any]):
-    """Dispatches the events of `grpclib.events` in grpclib's order."""
+    """A served call that dispatches the events of `grpclib.events` to listeners, in grpclib's order."""
 
     def __init__(self, extensions: Extensions, *arguments: Any) -> None:
         super().__init__(*arguments)

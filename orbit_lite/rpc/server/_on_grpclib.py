@@ -41,7 +41,7 @@ def for_both_servers(handlers: Mapping[str, Handler], guard: _Guard, recognise: 
 
 @dataclass(frozen=True, slots=True)
 class _Adapter:
-    """One method."""
+    """Wraps the handler of one method. On grpclib's server it adds the guard, the current call and our errors."""
 
     path: str
     handle: Callable[[Any], Awaitable[None]]

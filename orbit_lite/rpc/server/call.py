@@ -65,7 +65,7 @@ def _undecodable(error: OrbitError) -> Internal:
 
 
 def _measured(read: Callable[[bytes], Any], sizes: Histogram) -> Callable[[bytes], Any]:
-    """Return `read`, but let it record the size of each message."""
+    """Wrap the decoder `read`, so that it records the size of each message in `sizes`."""
     record = sizes.new.append
 
     def measure(data: bytes) -> Any:
@@ -76,10 +76,13 @@ def _measured(read: Callable[[bytes], Any], sizes: Histogram) -> Callable[[bytes
 
 
 class ServedMethod:
-    """A method with the functions that decode its requests and encode its replies. packed: replies may be compressed.
+    """A method with the functions that decode its requests and encode its replies.
 
     Create it on the method's first call: creating the codecs of all methods would delay the server's start.
-    stats: counts its calls, and measures its messages; None = nothing does.
+
+    Args:
+        packed: whether replies may be compressed.
+        stats: counts the method's calls, and measures its messages. None keeps no statistics.
     """
 
     __slots__ = ("decode", "frame", "frame_packed", "max_size", "method", "stats")
@@ -101,13 +104,17 @@ class ServedMethod:
         self.frame_packed = framer(write, largest, packed=True, record=record, apart=True) if packed else None
 
     def sort_in(self) -> None:
-        """Sort the recorded sizes into their buckets if there are many. A stream calls this every few messages."""
+        """Move the recorded message sizes into their histograms if there are many. Streams call this now and then."""
         if self.stats is not None and len(self.stats.requests.new) + len(self.stats.replies.new) >= BATCH:
             self.stats.sort_in()
 
 
 class ServerCall(Generic[Q, R]):
-    """The call that a handler gets. All methods raise Cancelled once it has ended; the handler should then return."""
+    """The call that a handler gets. All methods raise Cancelled once it has ended; the handler should then return.
+
+    Args:
+        on_abandoned: called when the peer cancels, its connection is lost, or the deadline passes.
+    """
 
     # `__dict__` is for the cached properties, which only streams need.
     __slots__ = (
@@ -152,7 +159,6 @@ class ServerCall(Generic[Q, R]):
         head: RequestHead,
         on_abandoned: Callable[[ServerCall[Any, Any]], object],
     ) -> None:
-        """on_abandoned: called when the peer cancels, its connection is lost, or the deadline passes."""
         # Set every attribute here: if calls add them in different orders, PyPy's JIT fails, and retries forever.
         self.method = served.method
         #: Metadata that the caller sent with the request.
@@ -289,7 +295,7 @@ class ServerCall(Generic[Q, R]):
         self._frame = self._served.frame_packed or self._served.frame
 
     def _take_ready(self) -> Q:
-        """Return a stream's message that has been found already."""
+        """Decode and return the next request that is already complete in the reader's buffer."""
         self.stream.turns -= 1
         try:
             message: Q = self._served.decode(self._reader.ready.popleft())
@@ -404,19 +410,22 @@ class ServerCall(Generic[Q, R]):
         await self.stream.share()
 
     def _send_now(self, message: R) -> bool:
-        """Send a stream's reply at once, or return False: use `send_message` then. Raises as that does."""
+        """Send a stream's reply if that needs no wait, and return whether it was sent. Raises like `send_message`."""
         return self._may_send_now and self.stream.send_now(self._frame(message), is_alone=True)
 
     def _send_if_room(self, message: R) -> bool:
-        """Like `_send_now`, but the reply leaves together with others: for senders that never compute for long."""
+        """Buffer a stream's reply, to be written together with others. Return False if it would have to wait.
+
+        Use this only in a sender that never computes for long, since the reply would wait meanwhile.
+        """
         if is_sent := self._may_send_now and self.stream.turns > 0 and self.stream.send_now(self._frame(message)):
             self._sent += 1
         return is_sent
 
     def hold(self, message: R) -> bool:
-        """Keep a unary reply until the handler ends, since the caller cannot use it before the status.
+        """Buffer a unary reply until the handler ends, since the caller cannot use it before the status.
 
-        Return False if it cannot be kept: use `send_message`. Raises as that does.
+        Return False if the reply cannot be buffered: use `send_message` then. Raises the same errors as `send_message`.
         """
         if (
             self.method.server_streaming
@@ -438,9 +447,10 @@ class ServerCall(Generic[Q, R]):
         status_details: object = None,
         metadata: MetadataLike | Metadata | None = None,
     ) -> None:
-        """End the call with a status now instead of when the handler ends. status: ours or grpclib's.
+        """End the call with a status now instead of when the handler ends. Raises MetadataError.
 
-        Raises MetadataError.
+        Args:
+            status: a `Status` of this library or of grpclib.
         """
         pairs = as_metadata(metadata)
         code = Status(status.value)
@@ -454,7 +464,11 @@ class ServerCall(Generic[Q, R]):
             self.stream.connection.outbox.flush()
 
     async def _conclude(self, reply: StatusReply, details: Any) -> None:
-        """Send the status. details: as the handler has given them."""
+        """Send the status. A subclass overrides this to inform grpclib's listeners.
+
+        Args:
+            details: the status details in the form in which the handler has passed them.
+        """
         self.finish(reply)
 
     async def cancel(self) -> None:
@@ -479,7 +493,7 @@ class ServerCall(Generic[Q, R]):
     # ---------------------------------------------------------------- used by the server
 
     def copy_metadata(self, other: ServerCall[Q, R]) -> None:
-        """Send the metadata that was added to another call."""
+        """Take over the initial and trailing metadata that was added to another call."""
         self.opening, self.closing = other.opening, other.closing
         self._has_initial_metadata = other._has_initial_metadata
 
@@ -505,9 +519,11 @@ class ServerCall(Generic[Q, R]):
             self._on_abandoned(self)
 
     async def wait_for_room(self, code: ErrorCode = ErrorCode.CANCEL, *, size: int = 0) -> None:
-        """Wait until the caller has read other answers on its connection. Raises Cancelled if the call ends first.
+        """Wait until the caller has read other replies on its connection. Raises Cancelled if the call ends first.
 
-        code: for the reset after a `stall_timeout`. size: bytes that this call holds while it waits.
+        Args:
+            code: the code with which the stream is reset after a `stall_timeout`.
+            size: the bytes that this call keeps in memory while it waits.
         """
         try:
             await self.stream.wait_until_clear(code, size)
@@ -552,7 +568,10 @@ class ServerCall(Generic[Q, R]):
         log.warning("the status of %s is sent without some of its details or metadata: %s", self.method.path, error)
 
     def finish_at_once(self) -> bool:
-        """Send the kept reply and OK in one piece, or return False: use `flush_reply` and `finish` then."""
+        """Send the reply that `hold` has buffered, and the status OK, in one write.
+
+        Return False if that is not possible: use `flush_reply` and `finish` then.
+        """
         reply, stream = self._reply, self.stream
         if reply is None or self.status is not None or self.is_abandoned or not stream.receive_ended:
             return False

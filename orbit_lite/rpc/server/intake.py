@@ -19,7 +19,11 @@ __all__ = ["Intake"]
 
 
 class Intake:
-    """Messages of one request. is_unary: there must be exactly one, due from the start."""
+    """Reads the messages that a client sends on one call, within limits of memory and time.
+
+    Args:
+        is_unary: exactly one message is expected, so `receive_timeout` runs from the start of the call.
+    """
 
     __slots__ = ("_due_since", "_is_unary", "_kept", "_reader", "_stream")
 

@@ -66,7 +66,12 @@ async def _listen_on_one_port(listen: Callable[[int | None], Awaitable[_Listener
 
 
 class Listeners:
-    """The addresses of one server. handshake_timeout: seconds for a TLS handshake. max_handshakes: most at once."""
+    """The listening sockets of one server.
+
+    Args:
+        handshake_timeout: the seconds that a TLS handshake may take.
+        max_handshakes: the most TLS handshakes at once.
+    """
 
     def __init__(self, handshake_timeout: float, max_handshakes: int) -> None:
         self.handshakes = Handshakes(handshake_timeout, max_handshakes)
@@ -95,7 +100,10 @@ class Listeners:
         return [name for listener in self._open if listener.sockets for name in self._names[listener]]
 
     def adopt(self, sock: socket.socket) -> None:
-        """Treat a socket that `open` will get as if it had been made there: nothing else uses it, or its path."""
+        """Take ownership of a socket before it is passed to `open`, as if `open` had created it.
+
+        So its Unix path is removed when the server stops, and a forked child does not keep it.
+        """
         self._own.append(sock)
         if isinstance(path := sock.getsockname(), str):
             self._paths.append(path)
@@ -116,7 +124,9 @@ class Listeners:
     ) -> None:
         """Listen on another address. Raises IoError if that is impossible.
 
-        make: called for each connection. make_plain: called for plaintext ones when `ssl` is set.
+        Args:
+            make: creates the protocol for each connection.
+            make_plain: with `ssl`, creates the protocol for a connection that begins without TLS.
         """
         loop = asyncio.get_running_loop()
         backlog = _WAITING if backlog is None else backlog

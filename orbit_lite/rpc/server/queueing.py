@@ -32,7 +32,11 @@ _WARNINGS = 10.0
 
 
 class QueueWatch:
-    """The queue time of one server. limit: seconds; None = shed nothing."""
+    """Measures how long a server's calls wait for the event loop, and sheds calls under overload.
+
+    Args:
+        limit: the seconds that a call may wait. None sheds nothing.
+    """
 
     def __init__(self, limit: float | None) -> None:
         #: Whether the server must pass the next call to `inspect`.

@@ -26,10 +26,12 @@ PERIOD = 1.0
 
 
 class LoadReporter:
-    """Measures a server's calls, errors and CPU time.
+    """Measures a server's calls, errors and CPU time, and reports them to clients.
 
-    One event loop can use one core, so the CPU utilization is that of its thread. utilization: returns the
-    application's own figure, which clients prefer; None = there is none.
+    One event loop can use one core, so the CPU utilization is that of the loop's thread.
+
+    Args:
+        utilization: returns the application's own figure, which clients prefer to the CPU's. None if there is none.
     """
 
     def __init__(self, stats: CallStats, utilization: Callable[[], float] | None) -> None:
@@ -80,5 +82,5 @@ class LoadReporter:
                     await self._stopped.wait()
 
     def stop(self) -> None:
-        """End the streams, for which a drain would wait in vain."""
+        """End the streams of load reports. They never end by themselves, so a drain would wait for them in vain."""
         self._stopped.set()

@@ -22,11 +22,14 @@ Guard: TypeAlias = Callable[[ServerCall[Any, Any]], None]
 
 
 class Servable(Protocol):
-    """A service: methods by path.
+    """A gRPC service, whose `__mapping__()` returns its handlers by path.
 
-    It may also have `__guard__(call: ServerCall)`, which works like `Server`'s guard for this service's methods only.
-    For `__shortcuts__()`, see `shortcut`. `__tasks__()` returns its tasks that outlast their calls: a drain waits for
-    them as for calls, and they are cancelled when the server stops.
+    A service may also have these methods:
+
+    - `__guard__(call: ServerCall)` works like `Server`'s guard, for this service's methods only.
+    - `__shortcuts__()` returns fast handlers for unary methods. The module `shortcut` describes them.
+    - `__tasks__()` returns the service's tasks that outlast their calls. A drain waits for them as for calls, and they
+      are cancelled when the server stops.
     """
 
     def __mapping__(self) -> Mapping[str, Any]: ...
@@ -34,7 +37,7 @@ class Servable(Protocol):
 
 @dataclass(slots=True)
 class Route:
-    """One method."""
+    """One served method with its handler, its guards, and its fast path if it has one."""
 
     method: Method
     func: Callable[[ServerCall[Any, Any]], Awaitable[None]]
@@ -44,7 +47,12 @@ class Route:
 
 
 def routes_of(services: Iterable[Servable], first: Guard | None, last: Guard | None) -> dict[str, Route]:
-    """Return the routes by path. first, last: guards around a service's own. Raises ConfigurationError."""
+    """Return the routes of all methods, by path. Raises ConfigurationError if two services have the same path.
+
+    Args:
+        first: a guard that runs before each service's own guard.
+        last: a guard that runs after it.
+    """
     routes: dict[str, Route] = {}
     for service in services:
         guards = tuple(one for one in (first, getattr(service, "__guard__", None), last) if one is not None)

@@ -100,7 +100,25 @@ class DrainResult:
 
 
 class Server:
-    """Serves `handlers`. Use it as `async with Server(handlers) as server: await server.start(…)`."""
+    """A gRPC server. Use it as `async with Server(handlers) as server: await server.start(…)`.
+
+    Raises ConfigurationError if two handlers serve the same method.
+
+    Args:
+        handlers: the services to serve.
+        config: a `ServerConfig`, or grpclib's `Configuration`.
+        guard: called before each handler. If it raises, the caller gets that error: the handler does not run, and the
+            request is not even decoded. A service's own `__guard__` comes next. If a service has shortcuts, a guard is
+            also called before each shortcut, once for all the calls that the shortcut may answer.
+        interceptors: run around every handler. The first is the outermost.
+        count: whether to keep statistics of each method, in `stats`.
+        tracing: makes a span for each call.
+        utilization: returns how busy the server is, where 1 means fully busy. Pass it if the CPU time does not show
+            the load. It implies `report_load`.
+        codec: as in grpclib.
+        status_details_codec: as in grpclib.
+        loop: has no effect, because a server uses the event loop that starts it.
+    """
 
     def __init__(
         self,
@@ -116,17 +134,6 @@ class Server:
         status_details_codec: StatusDetailsCodecBase | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
-        """Raises ConfigurationError if two handlers serve the same method.
-
-        guard: called before each handler. If it raises, the caller gets that error: the handler does not run, and the
-        request is not even decoded. A handler's own `__guard__` comes next. If a service has shortcuts, a guard is also
-        called before each of them, once for all the calls that it may answer.
-        interceptors: run around every handler, the first one outermost.
-        count: keep statistics of each method, in `stats`. tracing: makes spans for the calls; None = there are none.
-        utilization: returns how busy the server is, 1 = fully, if the CPU does not show it. Implies `report_load`.
-        codec, status_details_codec: as in grpclib, whose `Configuration` may also stand for `config`.
-        loop: has no effect; a server uses the loop that starts it.
-        """
         if config is not None and not isinstance(config, ServerConfig):
             from orbit_lite.rpc._extensions import settings_of  # noqa: PLC0415  # see `_extend`
 
@@ -189,7 +196,7 @@ class Server:
 
     @property
     def __dispatch__(self) -> Any:
-        """Where `grpclib.events.listen` adds a listener."""
+        """The event dispatcher to which `grpclib.events.listen` adds a listener."""
         return (self._extensions or self._extend(None, None)).events
 
     # ---------------------------------------------------------------- state
@@ -264,7 +271,7 @@ class Server:
             )
 
     def _maker(self) -> Callable[[], Connection]:
-        """Return a function that makes connections, which share everything that is the same for all."""
+        """Return the factory of this server's connections, which share their settings, keep-alive and header cache."""
         when_left_to_parent(asyncio.get_running_loop(), self, Server._disown)
         config, http2 = self.config, self._http2
         settings = ConnectionSettings(
@@ -325,7 +332,7 @@ class Server:
             self._look = loop.call_later(self._upkeep.interval, self._look_again)
 
     def drop(self, is_refused: Callable[[Peer], bool], grace: Duration = CLOSE_GRACE) -> None:
-        """Take no more calls on the connections of some peers. Their running calls end within `grace` seconds."""
+        """Take no more calls from the peers that `is_refused` selects, and close their connections after `grace`."""
         grace = seconds_of(grace, "grace")
         loop = asyncio.get_running_loop()
         for connection in list(self._connections):
@@ -334,7 +341,7 @@ class Server:
                 loop.call_later(grace, connection.close, "the peer is not allowed any more")
 
     def _evicted(self, stream: Stream) -> None:
-        """Refuse a method for a moment on the connection where the budget has ended a call of it.
+        """Handle a call that the memory budget has ended: refuse its method on its connection for a moment.
 
         The rest of a burst would only make replies that are dropped, while other clients wait.
         """
@@ -375,7 +382,7 @@ class Server:
                 self._start(stream, head, self._routes[head.path])
 
     def _take_shortcut(self, connection: Connection, requests: RequestsReceived) -> Run:
-        """Answer the first requests of a run by their method's shortcut, if it has one. Return the others."""
+        """Answer the first requests of a batch by their method's fast path, if any. Return the other requests."""
         head: RequestHead | None = requests.head.memo
         run = requests.run
         if head is None or (shortcut := (route := self._routes[head.path]).shortcut) is None or route.served is None:
@@ -544,7 +551,7 @@ class Server:
         return tasks
 
     def _end_streams(self) -> None:
-        """End all calls that are not unary, for an owner whose drain must not wait for them."""
+        """End all streaming calls, so that a following drain does not wait for them."""
         streams = [task for task, call in self._calls.items() if not call.method.is_unary]
         self._end_calls(streams)
 

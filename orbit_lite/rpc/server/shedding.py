@@ -21,7 +21,11 @@ _CLEAR = 2
 
 
 class Shedder:
-    """The queue of one server. limit: seconds that a call may wait."""
+    """Decides which calls an overloaded server refuses, by the time that they have waited.
+
+    Args:
+        limit: the seconds that a call may wait.
+    """
 
     def __init__(self, limit: float) -> None:
         self.limit = limit

@@ -1,4 +1,4 @@
-"""Fast path: answer a run of unary requests one after the other, without a stream or a handler for each.
+"""Fast path: answer a run (batch) of unary requests one after the other, without a stream or a handler for each.
 
 A service offers this by `__shortcuts__()`, which maps paths to functions. Such a function takes the encoded request
 and returns the encoded reply. It never waits. If it returns None, it must have done nothing: the method's handler then
@@ -37,7 +37,12 @@ _PREFIX_SIZE = PREFIX.size
 
 
 class Remainder:
-    """A handler that only ends a call which has run. shared: the run's call, with the metadata that was added."""
+    """A handler that finishes a call which the fast path has begun but could not answer: it sends the reply or error.
+
+    Args:
+        shared: the call that the whole batch has shared. Metadata that was added to it is sent, too.
+        result: the encoded reply, or the error of the guard or the shortcut.
+    """
 
     __slots__ = ("_results", "_shared")
 
@@ -53,7 +58,11 @@ class Remainder:
 
 
 class Shortcut:
-    """The shortcut of one method. pause: the number of runs that it will leave out."""
+    """The fast path of one unary method, which answers a batch of requests without a stream for each.
+
+    Attributes:
+        pause: the number of coming batches for which the fast path is skipped.
+    """
 
     __slots__ = ("_answer", "_guards", "pause")
 
@@ -67,7 +76,12 @@ class Shortcut:
     def take(
         self, connection: Connection, served: ServedMethod, head: RequestHead, run: Run
     ) -> tuple[int, Remainder | None]:
-        """Answer the first requests of a run. Return their number, and the remainder of the next if it has run."""
+        """Answer as many requests from the start of a batch as the fast path can.
+
+        Returns:
+            The number of answered requests, and a handler that finishes the next request. The handler is None unless
+            that request has already run, or a guard has refused it.
+        """
         stream = Stream(connection, CLOSED)  # it only tells the call who the peer is
         call: ServerCall[bytes, bytes] = ServerCall(stream, served, head, _ignore)
         stats = served.stats or MethodStats()
@@ -99,7 +113,10 @@ class Shortcut:
             refusals.append(error)
 
     async def _run(self, request: bytes, outcomes: list[Any]) -> None:
-        """Append the reply or the error. The task's result would be lost if the call cancelled its own task."""
+        """Answer one request, and append the reply or the error to `outcomes`.
+
+        The task's own result is not used, since it would be lost if the call cancelled its own task.
+        """
         try:
             outcomes.append(self._answer(request))
         except BaseException as error:  # noqa: BLE001  # the remainder raises it

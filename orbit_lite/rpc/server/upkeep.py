@@ -29,7 +29,11 @@ MOST_CONNECTIONS = 10_000
 
 
 class Upkeep:
-    """The limits of one server. files: how many the process may open, None = any number."""
+    """Enforces a server's limits on the number, the age and the idle time of its connections.
+
+    Args:
+        files: how many files the process may open. None means any number.
+    """
 
     def __init__(self, config: ServerConfig, files: int | None = None) -> None:
         self._config = config
@@ -74,11 +78,15 @@ class Upkeep:
         return limit * (1 + AGE_JITTER * (2 * part - 1))
 
     def make_room(self, connections: Iterable[Connection], new: Connection, count: int) -> bool:
-        """Close a connection if there are too many: the one that is idle for longest, or `new` if none is idle.
+        """Close a connection if there are too many, and return whether one was closed.
 
-        Anonymous peers never displace peers with an identity, and yield to them even in the middle of a call. So
-        does a host that has more than its share of all connections, to others that have fewer.
-        count: number of `connections`, including `new`. Return whether one was closed.
+        This closes the connection that has been idle longest, or `new` if none is idle. An anonymous peer never
+        displaces a peer with an identity. An anonymous connection is closed even in the middle of a call if the new
+        peer has an identity, or if its host has more than its share of all connections and more than the new peer's
+        host.
+
+        Args:
+            count: the number of `connections`, including `new`.
         """
         if count <= self.max_connections:
             return False
@@ -89,7 +97,7 @@ class Upkeep:
         return True
 
     def limit_owner(self, connections: Iterable[Connection], new: Connection) -> None:
-        """Close a connection if the owner of the new one has too many: as `make_room`, among its own."""
+        """If the identity behind `new` has too many connections, close one of them, chosen as in `make_room`."""
         own = [connection for connection in connections if connection.owner == new.owner and not connection.ended]
         if len(own) > self.max_own_connections:
             _close_one(own, new, "this identity has too many connections")

@@ -51,7 +51,7 @@ LOOK_AGAIN = 5.0
 
 
 class Worker:
-    """The argument of `main`: serve on `sock` until `stopping` returns."""
+    """One worker process, as the `main` of `run_workers` sees it. Serve on `sock` until `stopping` returns."""
 
     def __init__(self, index: int, sock: socket.socket) -> None:
         self.index = index
@@ -91,13 +91,17 @@ def run_workers(
 ) -> None:
     """Run `main(worker)` in `workers` processes until SIGTERM or SIGINT, and return when all of them have ended.
 
-    host, port: None = all IPv4 interfaces; 0 = a free port, the same for all workers.
-    grace: seconds after the signal until the remaining workers are killed.
-    on_bound: called with the port before the first worker starts.
-    start_method: as in multiprocessing. Default: "fork" on Linux, else "spawn". For "spawn", `main` must be importable
-    and this call must be under `if __name__ == "__main__"`.
+    Args:
+        host: None listens on all IPv4 interfaces.
+        port: 0 chooses a free port, the same for all workers.
+        grace: the seconds after the signal until the remaining workers are killed.
+        on_bound: called with the port before the first worker starts.
+        start_method: as in multiprocessing. The default is "fork" on Linux, else "spawn". For "spawn", `main` must be
+            importable, and this call must be under `if __name__ == "__main__"`.
 
-    Raises IoError if the address is not available, and ConfigurationError outside the main thread or in a coroutine.
+    Raises:
+        IoError: the address is not available.
+        ConfigurationError: this is not the main thread, or an event loop is running in it.
     """
     if workers < 1:
         raise ConfigurationError(f"workers={workers}: must be at least 1")
@@ -118,7 +122,11 @@ def run_workers(
 
 
 def _bind(host: str | None, port: int) -> socket.socket:
-    """Return the socket that the workers share. If each has its own, it only reserves the port, and does not listen."""
+    """Bind the workers' port, and return the socket.
+
+    Where each worker has a socket of its own, this socket only reserves the port, and does not listen. Elsewhere the
+    workers share it.
+    """
     try:
         family, _, _, _, address = socket.getaddrinfo(
             host or "0.0.0.0",  # noqa: S104  # all interfaces, as `Server.start` has it
@@ -141,7 +149,7 @@ def _bind(host: str | None, port: int) -> socket.socket:
 
 
 class _Place:
-    """The place of one worker: its current process, and when the next one may start."""
+    """The supervisor's record of one worker: its current process, and when it may be restarted."""
 
     def __init__(self, index: int) -> None:
         self.index = index

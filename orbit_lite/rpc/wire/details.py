@@ -29,7 +29,12 @@ _WELL_KNOWN = "betterproto.lib.std."
 
 @dataclass(frozen=True, slots=True)
 class StatusDetail:
-    """One detail of a failed call. type_url: ends with `/` and the message's full name. value: the message's bytes."""
+    """One encoded message that a server has attached to the status of a failed call.
+
+    Attributes:
+        type_url: ends with `/` and the message's full name.
+        value: the message's bytes.
+    """
 
     type_url: str
     value: bytes
@@ -44,7 +49,7 @@ class StatusDetail:
 
 
 class _Decoded(StatusDetail):
-    """A detail that also has the attributes of its message, equals it, and passes `isinstance` for its class."""
+    """A `StatusDetail` that also acts as its decoded message: in attributes, in `==` and in `isinstance`."""
 
     def __init__(self, detail: StatusDetail, message: object) -> None:
         super().__init__(detail.type_url, detail.value)
@@ -95,7 +100,7 @@ class _Status(betterproto.Message):
 
 
 def as_details(given: object) -> tuple[object, ...]:
-    """Return the details that a handler has given as None, as one, or as a list."""
+    """Return a handler's status details as a tuple. The handler may pass None, a single detail, or a list."""
     return () if given is None else tuple(given) if isinstance(given, list | tuple) else (given,)
 
 
@@ -141,7 +146,11 @@ def _pool_of(cls: object) -> Any:
 
 
 def decoded(details: Sequence[Any], reply_type: object) -> tuple[object, ...]:
-    """Let each detail whose class is imported act as its message. Classes of the reply's library go first."""
+    """Decode each status detail whose message class is imported. The other details stay as they are.
+
+    A decoded detail acts both as a `StatusDetail` and as its message. If several protobuf libraries have the class, the
+    library of `reply_type` is preferred.
+    """
     if isinstance(reply_type, Coded):  # a synchronous stub gives `Reply.FromString`
         reply_type = getattr(reply_type.read, "__self__", None)
     found = list(details)

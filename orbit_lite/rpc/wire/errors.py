@@ -78,9 +78,11 @@ class _GrpclibError(GRPCError):
 class RpcError(OrbitError, _GrpclibError):
     """A call ended with a status other than OK. Either the peer sent it, or the gRPC layer on this side set it.
 
-    message: the peer's text as received; `str()` shortens it to one line. `executed` is YES for statuses that only a
-    handler can send, since no gRPC library produces them by itself (grpc/doc/statuscodes.md).
-    It is also grpclib's `GRPCError`.
+    `executed` is YES for statuses that only a handler can send, since no gRPC library produces them by itself
+    (grpc/doc/statuscodes.md). An RpcError is also grpclib's `GRPCError`.
+
+    Attributes:
+        message: the peer's text as received. `str()` shortens it to one line.
     """
 
     message: str
@@ -238,8 +240,10 @@ def rpc_error(
 ) -> RpcError:
     """Return the error of a call that ended with `status`, which must not be OK.
 
-    metadata: the trailing metadata. The server's values there for the error's class, `executed` and `retryable` apply
-    unless the caller of this function passes its own.
+    Args:
+        metadata: the trailing metadata. The server may name the error's class there, and `executed` and `retryable`.
+        executed: overrides the server's value.
+        retryable: overrides the server's value.
     """
     pairs = metadata if isinstance(metadata, Metadata) else Metadata(metadata)
     by_status = kind = _CLASSES[status]
@@ -279,9 +283,10 @@ def rpc_error(
 
 
 def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]:
-    """Return a class that derives from both, or `by_status` if the other adds nothing.
+    """Return an error class that derives from the class that the peer has raised, and from the class of its status.
 
-    The peer's NetworkError concerns another connection than ours, so the caller does not get that class.
+    Return just `by_status` if `raised` adds nothing. That also holds for a NetworkError, which concerns a connection of
+    the peer, not ours.
     """
     if issubclass(raised, RpcError | NetworkError) or issubclass(by_status, raised):
         return by_status
@@ -295,14 +300,14 @@ def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]
 
 
 def _blank(raised: type[OrbitError], by_status: type[RpcError], args: tuple[object, ...]) -> RpcError:
-    """Return an error for `pickle` to fill, which cannot find such a class by its name."""
+    """Return an empty error of a class that `_both` makes, for `pickle` to fill. It cannot import such a class."""
     error = _both(raised, by_status)("")
     error.args = args
     return error
 
 
 def told_to_caller(error: OrbitError) -> tuple[tuple[str, Value], ...]:
-    """Return the metadata that tells the caller the class of the error, and its own attributes."""
+    """Return the trailing metadata that lets the caller rebuild an error: its class code and its special attributes."""
     kind = kind_of(error.orb_code)
     if kind is None or kind is OrbitError or issubclass(kind, RpcError):
         return ()

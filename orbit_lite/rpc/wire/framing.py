@@ -99,9 +99,12 @@ def framer(
     record: Callable[[int], None] | None = None,
     apart: bool = False,
 ) -> Callable[[object], Framed]:
-    """Return one function for `encode` and then `frame_message`, for a stream's messages. It raises what both raise.
+    """Return a function that encodes a message and adds its length prefix. It raises like `encode` and `frame_message`.
 
-    record: gets the size of each message.
+    Args:
+        packed: as for `frame_message`.
+        record: called with the size of each message.
+        apart: as for `frame_message`.
     """
 
     largest = min(max_size, LONG)
@@ -119,16 +122,18 @@ def framer(
 
 
 class MessageReader:
-    """Splits received bytes into messages. max_size: largest message in bytes, checked before its first byte is stored.
+    """Splits the received bytes of a call into gRPC messages.
 
-    encoding: the value of grpc-encoding. For a compressed message `next` returns the compressed bytes and sets
-    `is_packed`.
+    `feed` finds all complete uncompressed messages in one loop, and appends them to `ready`. The owner may pop them
+    from the left itself. Any other message (compressed, too large, invalid) stays in place until `next` handles it. For
+    a compressed message, `next` returns the compressed bytes and sets `is_packed`.
 
-    `feed` finds all complete uncompressed messages in one loop and puts them into `ready`; the owner may take them from
-    the left itself. Anything else (compressed, too large, invalid) stays in place until `next` handles it.
+    A long message is collected directly in its final buffer. If its pieces and their joined copy existed side by side,
+    the C library would return so much memory after each message that the next message would fault on every page.
 
-    A long message is collected in the memory that it will keep. With its pieces and their join side by side, the C
-    library would return so much to the system after each message that the next one pays a fault for every page.
+    Args:
+        max_size: the largest message in bytes. It is checked before the message's first byte is stored.
+        encoding: the value of grpc-encoding.
     """
 
     __slots__ = (
@@ -162,7 +167,8 @@ class MessageReader:
     def feed(self, data: bytes, begin: int = _PREFIX_SIZE) -> None:
         """Add received bytes. Call `next` until it returns None before you feed more, so that limits hold.
 
-        begin: end of the first prefix in `data`. Only `next` passes it, to continue within the same bytes.
+        Args:
+            begin: where the first prefix in `data` ends. Only `next` passes it, to continue within the same bytes.
         """
         pieces, ready, largest = self._pieces, self.ready, self._max_size
         if pieces:
@@ -272,12 +278,12 @@ class MessageReader:
 
     @property
     def memory(self) -> int:
-        """Bytes of memory that this message takes."""
+        """Bytes of memory that the incomplete message takes, including memory that is reserved for its rest."""
         return self.held if self._buffer is None else self._wanted
 
     @property
     def missing(self) -> int:
-        """Bytes still missing from that message, or from its prefix."""
+        """Bytes still missing from the incomplete message, or from its prefix."""
         return self._wanted - self._held if self._pieces else 0
 
     def end(self) -> None:

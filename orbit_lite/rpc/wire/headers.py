@@ -91,7 +91,11 @@ class StatusRefusal(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RequestHead:
-    """The headers of a request. timeout: seconds."""
+    """The parsed headers of a request.
+
+    Attributes:
+        timeout: the value of grpc-timeout, in seconds.
+    """
 
     path: str
     timeout: float | None
@@ -120,9 +124,12 @@ class Outcome:
 
 
 def read_request(block: HeaderBlock, known: Mapping[str, object]) -> RequestHead:
-    """Check a request, first as HTTP and then as gRPC, and return its head.
+    """Check a request's headers, first as HTTP and then as gRPC, and return them parsed.
 
-    known: the served methods, by path. Raises HttpRefusal or StatusRefusal.
+    Raises HttpRefusal or StatusRefusal.
+
+    Args:
+        known: the served methods, by path.
     """
     if block.memo is None:
         block.memo = _read_request(block, known)
@@ -183,11 +190,11 @@ def trailer_headers(
     """Return the trailers of a response. Never raises.
 
     Args:
-        on_loss: learns why metadata or details are left out.
+        on_loss: called with the reason whenever metadata or details are left out.
         head: the response's first headers, if they are sent in the same block.
         added: further metadata, encoded.
-        limit: the size of a header block that the peer has announced. An error gives up its details first, then its
-            text, then its largest metadata. A success keeps its metadata, which its caller would not miss otherwise.
+        limit: the largest header block that the peer accepts. To fit, an error drops its details first, then its
+            text, then its largest metadata. A success keeps all metadata, since its caller would not notice the loss.
     """
     if reply is OK_REPLY or reply == OK_REPLY:
         return head + OK_TRAILERS + added
@@ -274,14 +281,20 @@ def _request_head(path: str, scheme: str, authority: str, timeout: str | None, u
 
 
 class RequestHeads:
-    """Request headers of one channel. Calls of the same method with the same timeout share them, and their encoding."""
+    """Builds and caches the request headers of one channel.
+
+    Calls of the same method with the same timeout share their headers, and so the HPACK encoding of these.
+
+    Args:
+        packed: the grpc-encoding of the messages. True means gzip.
+        metadata: is sent with every request.
+    """
 
     __slots__ = ("_authority", "_extra", "_fixed", "_known", "_last", "_recent", "_scheme", "_user_agent", "packed")
 
     def __init__(
         self, scheme: str, authority: str, user_agent: str, *, packed: bool | str = False, metadata: Metadata = NOTHING
     ) -> None:
-        """packed: the encoding of messages; True = gzip. metadata: sent with every request."""
         self.packed = packed
         self._fixed = metadata.encode()
         if packed:
@@ -295,7 +308,7 @@ class RequestHeads:
         self._last: tuple[Headers, Metadata, Headers] = (), NOTHING, ()  # headers, added metadata, and their sum
 
     def request(self, path: str, timeout: float | None, metadata: Metadata) -> Headers:
-        """Return the same as `request_headers`, from memory if possible."""
+        """Return the headers of a request, from the cache if possible. They equal the result of `request_headers`."""
         low, high, head = self._recent.get(path, _NOT_RECENT)
         if timeout is None:
             head = self._head(path, None)

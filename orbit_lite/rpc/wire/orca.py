@@ -24,7 +24,14 @@ STREAM_LOAD = "/xds.service.orca.v3.OpenRcaService/StreamCoreMetrics"
 
 @dataclass(eq=False, repr=False)
 class LoadReport(betterproto.Message):
-    """xds.data.orca.v3.OrcaLoadReport. Utilization 1 = fully used. qps, eps: calls and errors a second."""
+    """A server's report of its load: the message xds.data.orca.v3.OrcaLoadReport.
+
+    Attributes:
+        cpu_utilization: 1 means fully used.
+        qps: calls per second.
+        eps: errors per second.
+        application_utilization: the application's own figure, on the same scale as `cpu_utilization`.
+    """
 
     cpu_utilization: float = betterproto.double_field(1)
     qps: float = betterproto.double_field(6)
@@ -34,7 +41,7 @@ class LoadReport(betterproto.Message):
 
 @dataclass(eq=False, repr=False)
 class LoadRequest(betterproto.Message):
-    """xds.service.orca.v3.OrcaLoadReportRequest."""
+    """A client's request for a stream of load reports: the message xds.service.orca.v3.OrcaLoadReportRequest."""
 
     report_interval: timedelta = betterproto.message_field(1)  # noqa: RUF009  # betterproto's own form
 

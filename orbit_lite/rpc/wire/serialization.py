@@ -22,7 +22,13 @@ __all__ = ["decoder", "encode", "encoder"]
 
 
 class Coded(NamedTuple):
-    """Stands for a message type that a user's functions convert. `arguments` follow the message or its bytes."""
+    """Takes the place of a message class when a user's functions convert the messages.
+
+    Attributes:
+        write: converts a message to bytes.
+        read: converts bytes to a message.
+        arguments: further arguments for both functions, after the message or its bytes.
+    """
 
     write: Callable[..., bytes]
     read: Callable[..., object]

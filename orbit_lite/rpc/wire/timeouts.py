@@ -29,7 +29,11 @@ def encode_timeout(seconds: float) -> str:
 
 
 def round_timeout(seconds: float) -> tuple[str, float, float]:
-    """Return the text for `encode_timeout`, and the range of times (above, up to) that have the same text."""
+    """Return a timeout as the text of grpc-timeout, with the range of timeouts that have the same text.
+
+    Returns:
+        The text, the range's lower bound (exclusive), and its upper bound (inclusive), both in seconds.
+    """
     if not seconds > 0:
         raise ValueError(f"timeout of {seconds} s: nothing is left to wait for")
     seconds = min(seconds, LONGEST)
