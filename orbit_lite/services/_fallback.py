@@ -1,4 +1,7 @@
-"""`orbit.lite.Fallback`: healthy members answer for one that can no longer keep the log, or is behind it."""
+"""`orbit.lite.Fallback`: lets a member go on serving when its Raft log has failed or is behind.
+
+Such a member sends its reads and commits to healthy members. `FallbackService` answers them, and `HealthyMembers` asks.
+"""
 
 from __future__ import annotations
 
@@ -34,16 +37,16 @@ _Answer = TypeVar("_Answer")
 _EACH, _ALL = 3.0, 15.0
 #: Seconds before the next member is asked.
 _PAUSE = 0.05
-#: Errors that every member would answer with.
+#: Errors that are not retried, because every member would answer the same.
 _FINAL = (AddressableNotFound, CommitRefused, MachineMissing, OverloadedError, TransactionAborted)
 
 
 class FallbackService(lite.FallbackBase):
-    """Answers from this node's directory and records.
+    """Answers the requests of members without a usable log, from this node's directory and records.
 
     Args:
-        machine: the name of the records in the log.
-        is_behind: returns whether this node needs the answers of others itself.
+        machine: the name of the state machine that holds the actors' records.
+        is_behind: returns whether this node is behind the log itself, and so cannot answer.
     """
 
     def __init__(
@@ -98,7 +101,11 @@ class FallbackService(lite.FallbackBase):
 
 
 class HealthyMembers:
-    """Asks the other members in turn, and stays with the one that answers. urls: returns their addresses."""
+    """The client of `FallbackService`. It tries the other members in turn, and keeps using the first that answers.
+
+    Args:
+        urls: returns the addresses of the other members.
+    """
 
     def __init__(self, pool: ConnectionPool, urls: Callable[[], Sequence[str]]) -> None:
         self._pool = pool
@@ -112,25 +119,37 @@ class HealthyMembers:
         return NodeId.parse(home.node_id), home.url
 
     async def decide(self, machine: str, entry: bytes, version: int = 1) -> tuple[bytes, int]:
-        """Return the reply to an entry, and an index that is committed. Raises OrbitError."""
+        """Have a healthy member propose an entry to the log. Raises OrbitError.
+
+        Returns:
+            The state machine's reply, and a log index that is known to be committed.
+        """
         request = lite.DecideRequest(entry, version, machine == LiteKind.DIRECTORY)
         answer = await self._ask(lambda stub: stub.decide(request, timeout=_EACH), Executed.MAYBE)
         return answer.reply, answer.index
 
     async def check_id(self, transaction: str, first: int | None) -> Outcome | int:
-        """See `Records.begin`."""
+        """Have a healthy member check whether a transaction's id has committed before, as `Records.begin` does."""
         request = lite.CheckIdRequest(transaction, first)
         answer = await self._ask(lambda stub: stub.check_id(request, timeout=_EACH), Executed.NO)
         return OutcomeConverter.from_proto(answer) if answer.begun is None else answer.begun
 
     async def read(self, questions: Sequence[Question]) -> list[Page]:
-        """See `Records.read`. It is always fresh: another member may have taken this node's last commit."""
+        """Read saved records through a healthy member, as `Records.read` does.
+
+        The read is always up to date, because this node's last commit may have gone through a different member.
+        """
         request = lite.StoreQuestions(list(map(question_to_proto, questions)))
         answer = await self._ask(lambda stub: stub.read(request, timeout=_EACH), Executed.NO)
         return list(map(page_from_proto, answer.pages))
 
     async def _ask(self, ask: Callable[[lite.FallbackStub], Awaitable[_Answer]], executed: Executed) -> _Answer:
-        """Return the first answer. executed: what an error means for the caller."""
+        """Send a request to one member after another, and return the first answer.
+
+        Args:
+            ask: makes the request with a member's stub.
+            executed: whether the request may have taken effect if it fails. Raised errors carry this value.
+        """
         loop, urls = asyncio.get_running_loop(), self._urls()
         deadline, refused = loop.time() + _ALL, set[str]()
         while True:
@@ -142,7 +161,7 @@ class HealthyMembers:
                 raise
             except OrbitError as error:
                 self._turn = turn + 1
-                if not error.retryable or isinstance(error, ConnectError):  # it is old, has failed, or is away
+                if not error.retryable or isinstance(error, ConnectError):  # too old, failed, or unreachable
                     refused.add(url)
                 if len(refused) == len(urls) or loop.time() >= deadline:
                     problem = f"this node does not have the whole log, and no other member answers for it: {error}"

@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.services`."""
+"""Adapters that keep the deprecated signatures and classes of `orbit_lite.services` working."""
 
 from __future__ import annotations
 
@@ -31,7 +31,12 @@ class StreamConfig(Config):
             raise ConfigurationError(f"backoff_max={self.backoff_max!r}: must be at least backoff_initial")
 
     def backoff(self, failures: int, draw: float) -> float:
-        """Return the delay after so many failures in a row. draw: random, from 0 to 1."""
+        """Return the seconds to wait before the next attempt.
+
+        Args:
+            failures: the number of failures in a row.
+            draw: a random number from 0 to 1.
+        """
         longest = min(self.backoff_max, self.backoff_initial * self.backoff_multiplier ** min(failures - 2, 64))
         return draw * longest if failures > 1 else 0.0
 
@@ -54,7 +59,7 @@ def invocation_stream(
 
 
 async def invoke(self: InvocationStream, request: InvocationRequest, attempts: int) -> Any:
-    """Return the value of a call without a timeout."""
+    """Serve a deprecated `InvocationStream.invoke` without a timeout, which returns a value instead of JSON text."""
     warn("InvocationStream.invoke without a timeout", "pass timeout=, and read the text by actors.parse_result")
     return await _value(self, request, attempts, config(self).request_timeout)
 

@@ -38,7 +38,7 @@ from orbit_lite.services.actors.service import for_caller
 from orbit_lite.services.callers import AllowCall
 from orbit_proto.orbit import lite
 
-#: Marks a question that a node has forwarded, so that it goes no further.
+#: Metadata of a query that a node has forwarded. The receiver does not forward the query again.
 _FORWARDED = "orbit-forwarded"
 _ID_FIELDS: Mapping[Any, str] = {StringKey: "key", Int64Key: "number", Int32Key: "short_number"}
 
@@ -52,7 +52,12 @@ class _SearchConverter(Converter[Search, lite.FindRequest]):
 
 
 class QueriesService(lite.QueriesBase):
-    """allow: raises AuthenticationError if the caller may not query a type."""
+    """Answers queries for saved actors, their indexes and their workflow runs.
+
+    Args:
+        allow: raises AuthenticationError if the caller may not query an actor type.
+        allow_call: checks whether the caller may see the runs of a workflow method.
+    """
 
     def __init__(self, finder: Finder, allow: Callable[[str], None], allow_call: AllowCall | None = None) -> None:
         self._allow_call = allow_call
@@ -106,7 +111,10 @@ def _match(actor: AddressableReference, **rest: Any) -> lite.FindMatch:
 
 
 async def ask_node(channel: Any, question: Asked, timeout: float, **options: Any) -> Any:
-    """Return a node's answer; see `Finder.query`. A query changes nothing, so its errors say that it has not run."""
+    """Send a query to the node behind `channel`, and return the answer in the form that `Finder.query` returns.
+
+    A query changes nothing, so its errors say that it has not run.
+    """
     stub, name = lite.QueriesStub(channel), question.actor_type
 
     def actor(match: lite.FindMatch) -> AddressableReference:
@@ -142,7 +150,10 @@ async def ask_node(channel: Any, question: Asked, timeout: float, **options: Any
 async def ask_host(
     members: Callable[[], Sequence[NodeView]], pool: ConnectionPool, question: Asked, timeout: float
 ) -> Any:
-    """Return the answer of another node that hosts the type: only its class can read the states."""
+    """Forward a query to another node that hosts the actor type, and return its answer.
+
+    Only a node that has the actor's class can read the saved states.
+    """
     call, deadline = current_call(), monotonic() + timeout
     failure: OrbitError = AddressableNotFound(quote(question.actor_type))
     if call is not None and _FORWARDED in call.metadata:

@@ -1,4 +1,4 @@
-"""The node that an operator's command asks, and the way from there to the other members."""
+"""The address and connection settings with which an operator's command reaches a node and its fellow members."""
 
 from __future__ import annotations
 
@@ -11,9 +11,11 @@ from orbit_lite.rpc import Channel
 
 @dataclass(frozen=True, slots=True)
 class Remote:
-    """A node to ask.
+    """A node that a command can connect to.
 
-    timeout: seconds to connect, and for each call that sets none. dial: opens a channel to a URL with that timeout.
+    Attributes:
+        timeout: seconds to connect, and for each call that sets no timeout.
+        dial: opens a channel, given a URL and that timeout.
     """
 
     url: str
@@ -25,5 +27,5 @@ class Remote:
         return self.dial(self.url, self.timeout)
 
     def at(self, url: str, timeout: float | None = None) -> Remote:
-        """Return another node of the same cluster."""
+        """Return a `Remote` for another node of the same cluster, which connects in the same way."""
         return Remote(url, timeout or self.timeout, self.dial)

@@ -1,7 +1,8 @@
-"""`orbit.lite.Steps`: carries the questions of `activation.runners`.
+"""`orbit.lite.Steps`: asks about a workflow step that may still run on its actor's previous node, the step's *runner*.
 
-A runner may have left the directory with its lease, so a step's row has its address. A copy of the data has these rows
-too, and must neither take nor cancel the steps of its original. The marks of `actors._membership` tell the two apart.
+The questions are those of `activation.runners`. A runner may have lost its lease and left the directory, so the step's
+row stores the runner's address. A cluster that runs on a copy of the data has these rows too, and must neither take
+over nor cancel the original's steps. The membership tokens of `actors._membership` tell the two clusters apart.
 """
 
 from __future__ import annotations
@@ -23,23 +24,24 @@ from orbit_lite.services.actors._membership import MembershipTokens
 from orbit_lite.services.callers import addressed_to, check_node
 from orbit_proto.orbit import lite
 
-#: With these, something else answers at a runner's address: an earlier release, fewer shards, or another cluster.
+#: Statuses which show that another process has the runner's address now: an earlier release, a node with fewer shards,
+#: or a node of another cluster.
 _REPLACED: Final = (Status.UNIMPLEMENTED, Status.NOT_FOUND, Status.FAILED_PRECONDITION, Status.PERMISSION_DENIED)
-#: Characters of a Raft group's founding in an address.
+#: How many characters of the Raft group's founding id a runner's address contains.
 _FOUNDING_SIZE: Final = 8
-#: The time limit of a question, in seconds. Its caller counts the silence, and ends it sooner.
+#: The timeout of a question, in seconds. It is never reached: the caller gives up on a silent runner sooner.
 _NO_LIMIT: Final = 1e6
 
 
 class StepsService(lite.StepsBase):
-    """Answers for the steps that this process has begun, with or without a lease."""
+    """Reports on the workflow steps that this process has started, even after the node has lost its lease."""
 
     def __init__(self, workflows: LazyWorkflows, membership: MembershipTokens) -> None:
         self._workflows = workflows
         self._membership = membership
 
     async def await_step(self, step_question: lite.StepQuestion) -> lite.StepReport:
-        """Return the report on an attempt."""
+        """Return the state of one attempt of a step. The report is empty if this process does not run the attempt."""
         check_node(current_call())
         asked = step_question
         if asked.life != self._workflows.engine.runners.life:
@@ -56,12 +58,12 @@ class StepsService(lite.StepsBase):
 
 
 class RunnerPeers:
-    """The `OtherRunners` of one shard.
+    """Asks other nodes about the workflow steps that they still run. Implements `OtherRunners` for one shard.
 
     Args:
         members: returns the running members.
-        has_founding: the marks are the founding of a Raft group.
-        max_streams: how many calls a node takes on one connection.
+        has_founding: whether the membership token is the founding id of a Raft group.
+        max_streams: how many concurrent calls a node accepts on one connection.
     """
 
     def __init__(
@@ -80,11 +82,11 @@ class RunnerPeers:
         self._membership = membership
         self._has_founding = has_founding
         self._max_streams = max_streams
-        #: By URL, the open channels with the numbers of their calls.
+        #: For each URL, the open channels and how many calls each channel carries.
         self._channels: dict[str, dict[Channel, int]] = {}
 
     def own_address(self) -> str:
-        """See `OtherRunners`."""
+        """Return the text by which other nodes find this shard: founding id, URL and shard id. Empty without a URL."""
         url = self._url_of(self._shard)
         return url and f"{self._founding()} {url} {self._shard}"
 
@@ -95,7 +97,7 @@ class RunnerPeers:
         return next((node.url for node in self._members() if node.id == node_of(shard)), "")
 
     async def ask_runner(self, address: str, question: Question) -> Report:
-        """See `OtherRunners`."""
+        """Ask the shard at an `own_address` about a step. Return an empty report if that process no longer exists."""
         founding, url, name = address.split(" ", 2)
         shard = NodeId.parse(name)
         has_restarted = shard == self._shard or self._url_of(shard) not in ("", url)
@@ -120,7 +122,7 @@ class RunnerPeers:
         return Report(*(getattr(report, field) for field in Report._fields))
 
     async def reach_peer(self, timeout: float) -> None:
-        """See `OtherRunners`."""
+        """Return once any other member answers, or at once if there is none. Raises ConnectError if none answers."""
 
         async def answers(url: str) -> bool:
             with suppress(OrbitError), self._stub(url) as stub:

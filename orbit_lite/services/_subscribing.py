@@ -25,7 +25,13 @@ _read_update = codec.decoder_of(lite.SubscriptionUpdate)
 
 
 async def subscribe_at(pool: ConnectionPool, url: str, topic: Topic, forwards: int = 0) -> AsyncGenerator[Update, None]:
-    """Yield what a node sends, without a time limit. Read at once, and close the generator in the same task."""
+    """Subscribe to a topic at the node with this URL, and yield its updates without a time limit.
+
+    Start iterating at once, and close the generator in the same task.
+
+    Args:
+        forwards: how often nodes have forwarded the subscription. 0 for a client.
+    """
     request = write_call(topic.actor, topic.method, topic.arguments)
     request += codec.encode(lite.SubscribeRequest(after=topic.after, with_drafts=topic.with_drafts))
     with deadline_scope(None, inherit=False):

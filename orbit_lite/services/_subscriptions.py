@@ -40,7 +40,12 @@ _read_request = codec.decoder_of(lite.SubscribeRequest)
 
 @dataclass(eq=False, repr=False)
 class SubscriptionsService(lite.SubscriptionsBase):
-    """allow: see `ActorsService`. recheck: raises AuthenticationError if a call's certificate or token has ended."""
+    """Streams an actor's events, or the changing results of a watched method, to each subscriber.
+
+    Attributes:
+        allow: raises AuthenticationError if the caller may not call a method of an actor type.
+        recheck: raises AuthenticationError if a call's certificate or token is no longer valid. It runs every second.
+    """
 
     subscribers: Subscribers
     allow: AllowCall | None
@@ -102,7 +107,7 @@ class SubscriptionsService(lite.SubscriptionsBase):
             self._timer = asyncio.get_running_loop().call_later(_CHECK, self._check, context=Context())
 
     def drain(self) -> None:
-        """Send all subscribers to other nodes, and take no new ones."""
+        """End all subscriptions with DrainingError, so that subscribers move to other nodes, and refuse new ones."""
         self._is_draining = True
         if self._timer is not None:
             self._timer.cancel()
@@ -111,7 +116,10 @@ class SubscriptionsService(lite.SubscriptionsBase):
 
 
 def for_subscriber(error: OrbitError) -> None:
-    """Make an error this node's own, so that the subscriber gets its class and whether to try again."""
+    """Prepare an error for sending to a subscriber, who then gets its class and whether to retry.
+
+    This removes the peer and metadata of an error that came from another node.
+    """
     error.peer, error.metadata = None, ()
     error.retryable |= isinstance(error, DrainingError)
 
@@ -129,7 +137,7 @@ def _end(call: ServerCall[bytes, bytes], error: OrbitError) -> None:
 
 
 def _send_now(call: ServerCall[bytes, bytes], updates: Sequence[Update]) -> int:
-    """See Outlet."""
+    """Send as many updates as fit without waiting, and return their number. This is the call's `Outlet`."""
     sent = 0
     try:
         for update in updates:
@@ -143,7 +151,7 @@ def _send_now(call: ServerCall[bytes, bytes], updates: Sequence[Update]) -> int:
 
 
 def _read_topic(data: bytes, *, is_watch: bool) -> tuple[Topic, int]:
-    """Return what a SubscribeRequest asks for, and how often it was forwarded. Raises OrbitError."""
+    """Return the topic of a serialized SubscribeRequest, and how often it was forwarded. Raises OrbitError."""
     (call, forwards), request = read_call(data), _read_request(data)
     if is_watch is not bool(request.method):
         raise ConversionError("method", "Watch needs one, and Events takes none")

@@ -36,7 +36,7 @@ __all__ = [
 ]
 
 #: Raises AuthenticationError if the current caller may not call a method of an actor type. For a call about a run,
-#: it returns the caller's name if that must be the run's launcher.
+#: it returns the caller's name if the caller may use only the runs that it has launched.
 AllowCall: TypeAlias = Callable[[str, str], str | None]
 
 #: Metadata with which nodes name their cluster. The server refuses the names of other clusters.
@@ -60,10 +60,11 @@ def check_node(call: CallContext | None) -> None:
 
 
 def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> InvocationRequest:
-    """Return the actor call to make for the current caller. Raises OrbitError if it may make none.
+    """Check that the current caller may make an actor call, and return the request to run. Raises OrbitError if not.
 
-    Only the actor knows who has launched a run. So the run's id becomes a pair of it and the name that its launcher
-    must have, if any. Release 0.2.0 refuses such an id.
+    If the caller may use only the workflow runs that it has launched, the request is rewritten, because only the actor
+    knows who has launched a run. The run's id becomes the pair of that id and the caller's name, which the actor
+    checks. Release 0.2.0 refuses such an id.
     """
     if is_internal(request):
         check_node(current_call())
@@ -96,7 +97,7 @@ def check_voter(what: str) -> None:
 
 
 def check_name(node_id: NodeId, kind: type[ClusterError] = ClusterError) -> None:
-    """Raise an error of this kind if the calling node's certificate is not that of `node_id`."""
+    """Raise `kind` if the calling node has a certificate for another node than `node_id`."""
     call = current_call()
     identity = None if call is None else call.peer.identity
     if isinstance(identity, Identity) and identity.node_id != node_id and not identity._is_shared:
@@ -119,7 +120,9 @@ def _text(identity: Identity) -> str:
 def refuse_remote(what: str, *, allow: bool) -> None:
     """Raise PermissionDenied if the current call comes from another machine, unless such calls are allowed.
 
-    what: completes "only callers on the node's own machine may".
+    Args:
+        what: the action, which completes the message "only callers on the node's own machine may".
+        allow: whether calls from other machines are allowed.
     """
     call = current_call()
     if call is not None and call.identity is not None:

@@ -41,10 +41,15 @@ class ServingStatus(enum.IntEnum):
 
 
 class HealthState:
-    """Status by service name; "" is the process as a whole, SERVING from the start.
+    """The health status of each service, by name. Use it from one event loop.
 
-    services: names that are SERVING from the start. max_watches, max_watches_per_connection: limits on concurrent
-    watches; health is open to everyone, so a peer must not be able to open any number. For use from one event loop.
+    The name "" stands for the whole process, and is SERVING from the start. Watches are limited because health is open
+    to everyone, so a peer must not be able to open any number of them.
+
+    Args:
+        services: further names that are SERVING from the start.
+        max_watches: the limit on concurrent watches.
+        max_watches_per_connection: the limit on concurrent watches of one connection.
     """
 
     def __init__(
@@ -94,10 +99,13 @@ class HealthState:
             watch.end()
 
     def subscribe(self, service: str, *, connection: Hashable = None) -> HealthWatch:
-        """Return a watch on one name, known or not; use it as a context manager.
+        """Return a watch on one service name, known or not. Use it as a context manager.
 
-        connection: identifies the peer's connection; None if that is not known. Raises OverloadedError when there are
-        too many watches.
+        Args:
+            connection: identifies the peer's connection. None if that is not known.
+
+        Raises:
+            OverloadedError: there are too many watches.
         """
         if len(self._watches) >= self._max_watches:
             raise OverloadedError(f"health: {self._max_watches} watches are open, no more are taken")

@@ -34,10 +34,14 @@ class HealthClient:
         self._speaks_grpc: bool | None = None
 
     async def check(self, service: str = "", *, timeout: Duration | None = None) -> ServingStatus:
-        """Return the status of a service; SERVICE_UNKNOWN when the peer does not know it.
+        """Return the status of a service, or SERVICE_UNKNOWN if the peer does not know the service.
 
-        An Orbit-RS server ignores the name. timeout: seconds; None = the channel's default. Raises OrbitError, which is
-        Unimplemented when the peer speaks neither protocol.
+        Args:
+            service: the service's name. An Orbit-RS server ignores it.
+            timeout: seconds. None uses the channel's default.
+
+        Raises:
+            OrbitError: the call failed. It is Unimplemented if the peer speaks neither protocol.
         """
         timeout = limit_of(timeout)
         if self._speaks_grpc is not False:

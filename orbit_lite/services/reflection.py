@@ -64,7 +64,11 @@ def _read_pool(descriptors: Iterable[bytes]) -> DescriptorPool:
 
 
 class _Reflection(ClosingService):
-    """Serves either version: their messages differ only in their package. proto: the version's module."""
+    """Serves either version of reflection, whose messages differ only in their package.
+
+    Args:
+        proto: the generated module of the version.
+    """
 
     def __init__(self, proto: Any, pool: Callable[[], DescriptorPool], services: list[str]) -> None:
         self._proto = proto

@@ -24,10 +24,12 @@ _Ask = Callable[[str, str], Coroutine[Any, Any, Any]]
 
 
 class ReflectionClient:
-    """Asks the server behind `channel`, in v1, or in v1alpha if the server does not know v1.
+    """Asks the server behind `channel` by reflection v1, or by v1alpha if the server does not know v1.
 
-    timeout: seconds for each method of this class. All of them raise OrbitError, Unimplemented when the server has no
-    reflection.
+    All methods raise OrbitError, which is Unimplemented if the server has no reflection.
+
+    Args:
+        timeout: seconds for each method of this class.
     """
 
     def __init__(self, channel: Any, *, timeout: float = 30.0) -> None:
@@ -43,8 +45,12 @@ class ReflectionClient:
     async def pool_for(self, *symbols: str) -> DescriptorPool:
         """Return a pool with the files that declare the symbols, and all files that these import.
 
-        symbols: full names of services, methods (`package.Service/Method` too), messages or enums. Raises NotFound when
-        the server does not know one, SerializationError for invalid or too many descriptors.
+        Args:
+            symbols: full names of services, methods (`package.Service/Method` too), messages or enums.
+
+        Raises:
+            NotFound: the server does not know a symbol.
+            SerializationError: the descriptors are invalid, or too many.
         """
 
         async def collect(ask: _Ask) -> DescriptorPool:
@@ -89,7 +95,7 @@ class ReflectionClient:
 
 
 async def _ask(call: Any, proto: Any, question: str, value: str) -> Any:
-    """Return the answer's content. Raises the server's error."""
+    """Send one question on a reflection stream, and return the content of its answer. Raises the server's error."""
     await call.send_message(proto.ServerReflectionRequest(**{question: value}))
     response = await call.recv_message()
     if response is None:

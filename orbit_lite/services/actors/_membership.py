@@ -1,15 +1,15 @@
-"""Keeps a call that is meant for a member of one cluster from running in another.
+"""Keeps a call that is meant for a member of one cluster from running in another cluster.
 
 Names prove nothing: a copy of the database has the cluster's name, its members and their addresses, and platforms
-reuse addresses. So nodes go by *marks*, which no copy can issue:
+reuse addresses. So nodes identify each other by *membership tokens*, which no copy can issue:
 
-- A node with a `directory` draws a mark at each start, and publishes it in the key that its lease keeps.
-- The members of a Raft group share the group's founding, which a restore draws anew.
+- A node with a `directory` draws a random token at each start, and publishes it in the key that its lease keeps.
+- The members of a Raft group share one token, the group's founding id. A restore draws a new founding id.
 
-Each call to a member's address names the mark that the caller expects there, and the caller's own marks. The receiver
-refuses it unless it has the first, and knows one of the others. A client names only the first, when it calls a home
-that it has learned. Calls without marks pass: those of earlier releases, and those to addresses that a user has named.
-This stops mistakes, not forgery.
+Each call to a member's address carries the token that the caller expects the receiver to have, and the caller's own
+tokens. The receiver refuses the call unless it has the expected token, and knows one of the caller's tokens. A client
+sends only the expected token, when it calls an actor's node directly. Calls without tokens are accepted: they come from
+earlier releases, or go to addresses that a user has configured. This stops mistakes, not forgery.
 """
 
 from __future__ import annotations
@@ -28,22 +28,23 @@ from orbit_lite.rpc import Endpoint, Metadata, ServerCall
 from orbit_lite.rpc.wire.errors import EXECUTED_METADATA
 from orbit_lite.rpc.wire.metadata import NOTHING
 
-#: Metadata with the sender's marks, separated by blanks.
+#: Metadata with the sender's membership tokens, separated by spaces.
 _FROM_METADATA: Final = "orbit-from"
-#: These methods only ask who answers at an address.
+#: Methods that need no valid token, because they only ask which node answers at an address.
 _FOR_ALL: Final = frozenset({"/orbit.lite.Diagnosis/Examine", "/orbit.lite.Shards/Describe"})
 
 
 class MembershipTokens:
-    """The marks as one event loop of a node knows them. Call `update` after each change of the members.
+    """The membership tokens of all members, as one event loop of a node knows them.
 
-    Members that have just left still count as senders: they finish their transactions.
+    It adds tokens to outgoing calls, and checks incoming calls. Call `update` after each change of the members.
+    Members that have just left are still accepted as senders, so that they can finish their transactions.
     """
 
     def __init__(self, node_id: NodeId, members: Callable[[], Sequence[NodeView]]) -> None:
-        #: Returns the founding of the node's Raft group; empty: it has none, or none yet.
+        #: Returns the founding id of the node's Raft group, or "" if the node has none, or none yet.
         self.founding: Callable[[], str] = str
-        #: Called when a sender is refused. It may be a new member.
+        #: Called when a sender is refused. The sender may be a new member.
         self.on_stranger: Callable[[], None] = lambda: None
         self._node_id = node_id
         self._members = members
@@ -53,12 +54,15 @@ class MembershipTokens:
         self._known: set[str] = set()
 
     def with_token(self, node: NodeInfo) -> NodeInfo:
-        """Return a member with its mark among its tags, for a shard: only shard 0 knows the founding."""
+        """Return a copy of a member with its membership token among its tags.
+
+        Shard 0 sends such copies to the other shards, which do not know the Raft group's founding id.
+        """
         tags = {MEMBERSHIP_TAG: self.founding(), **node.capabilities.tags}
         return replace(node, capabilities=replace(node.capabilities, tags=tags))
 
     def update(self) -> None:
-        """Read the members' marks."""
+        """Read the membership tokens of the current members."""
         founding = self.founding()
         # Of two members at one address, the running one counts.
         nodes = [view.node for view in sorted(self._members(), key=lambda view: view.reachable)]
@@ -68,12 +72,19 @@ class MembershipTokens:
         self._known = {*self._by_node.values(), founding}
 
     def for_clients(self, node_id: NodeId) -> str:
-        """Return the mark by which a client calls a member. In a cluster without marks, it follows from the id."""
+        """Return the membership token that a client sends to a member.
+
+        In a cluster without tokens, this is a hash of the member's id.
+        """
         self.update()
         return self._by_node.get(node_id) or _token_of_id(node_id)
 
     def metadata_for(self, endpoint: Endpoint, is_new: bool) -> Metadata:
-        """Return what all calls to an endpoint carry. is_new: it gets its first call, perhaps before `update`."""
+        """Return the metadata that all calls to an endpoint carry: the receiver's token and this node's tokens.
+
+        Args:
+            is_new: whether this is the first call to the endpoint. `update` may not have seen its member yet.
+        """
         if is_new:
             self.update()
         if not (token := self._by_address.get((endpoint.host, endpoint.port))):
@@ -97,13 +108,13 @@ class MembershipTokens:
         self.check_sender(senders)
 
     def own(self) -> list[str]:
-        """Return the marks of this node."""
+        """Return the membership tokens of this node."""
         if not self._own:
             self.update()
         return self._own
 
     def check_sender(self, senders: list[str]) -> None:
-        """Raise ClusterError if a caller with these marks is not known as a member."""
+        """Raise ClusterError if a caller has sent membership tokens, and none of them belongs to a member."""
         if not self._knows(senders):
             self.on_stranger()
             raise _refusal(
@@ -132,7 +143,7 @@ def _addresses(node: NodeInfo) -> list[tuple[str | None, int | None]]:
         return []
 
 
-#: Each change of one member reads the addresses of all.
+#: Cached, because each change of one member parses the addresses of all members.
 _parse = lru_cache(4_096)(Endpoint.parse)
 
 

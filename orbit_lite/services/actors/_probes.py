@@ -45,7 +45,11 @@ class ShardDescription(codec.Message):
 
 
 async def describe(pool: ConnectionPool, url: str, timeout: float, about: str = "") -> ShardDescription:
-    """Ask the shard at a URL about itself, or about a node. Raises OrbitError."""
+    """Ask the shard at a URL to describe itself. Raises OrbitError.
+
+    Args:
+        about: the id of a node whose status and membership token are wanted. Empty for the shard's own node.
+    """
     channel, request = pool.channel(url, retry=False), _DescribeShardRequest(about)
     return await channel.unary_unary("/orbit.lite.Shards/Describe", request, ShardDescription, timeout=timeout)
 
@@ -65,7 +69,12 @@ class Probes:
         return NodeId.parse(answer.shard_id), read_ports(answer.tags)
 
     def ports_of(self, node_id: NodeId, url: str, ports: tuple[int, ...]) -> list[ShardPort]:
-        """Return the ports of a node's shards, from shard 1 on. url: its main port's URL. Raises ParseError."""
+        """Return a `ShardPort` for each shard of a node, from shard 1 on. Raises ParseError.
+
+        Args:
+            url: the URL of the node's main port.
+            ports: the port numbers of those shards.
+        """
         main = Endpoint.parse(url)
         return [
             ShardPort(shard_id(node_id, index), replace(main, port=port).url, ports, self)
@@ -82,7 +91,7 @@ class Probes:
 
 
 class ShardPort:
-    """The port of one shard of another node. It is probed only while calls ask for it."""
+    """The port of one shard of another node, and whether it is usable. It is probed only while calls need it."""
 
     def __init__(self, shard: NodeId, url: str, ports: tuple[int, ...], probes: Probes) -> None:
         self.shard = shard

@@ -1,4 +1,4 @@
-"""Remembers for a while what the members that have left were hosting, since they probably restart."""
+"""Remembers for a minute which actor types a departed member hosted, since the member is probably restarting."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _RESTART: Final = 60.0
 
 class _Host(NamedTuple):
     types: Collection[str]
-    #: Until when it is expected to host them; inf while it runs.
+    #: The time until which the member is expected to host these types. Infinite while the member runs.
     until: float
 
 
@@ -25,7 +25,7 @@ class Restarts:
         self._hosts: dict[NodeId, _Host] = {}
 
     def note(self, members: Sequence[NodeView], now: float) -> None:
-        """Take the members after a change."""
+        """Update the hosts from the current list of members. Call it after each change of the members."""
         listed = {view.node.id for view in members}
         self._hosts = {
             node_id: _Host(host.types, min(host.until, now + _RESTART))

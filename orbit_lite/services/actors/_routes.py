@@ -1,7 +1,8 @@
-"""Narrows the directory's answers from nodes to shards.
+"""Finds the shard on which an actor runs, where the directory knows only its node.
 
-The actor system treats a shard like a node of its own: it forwards calls to it, holds locks there, and follows waiting
-calls through it. `Routes` gives it that view. A node with one shard needs it, too, to reach the shards of others.
+The actor system treats a shard like a node of its own: it forwards calls to the shard, holds locks there, and follows
+waiting calls through it. `Routes` gives the actor system that view. A node with one shard needs it, too, to reach the
+shards of other nodes.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ _log = logging.getLogger("orbit_lite.shards")
 
 #: Seconds until the pool forgets an old port. Calls that still wait for it would fail without a retry.
 _LINGER = 60.0
-#: Least seconds between two readings of the members for the sake of unknown callers.
+#: Minimum seconds between two refreshes of the members that unknown callers trigger.
 _REFRESH_PAUSE = 0.25
 
 
@@ -43,7 +44,13 @@ class Located(NodeResolver, Homes, Protocol):
 
 
 class _Sharded(NamedTuple):
-    """A member with several shards. url: its main port's URL. ports: its shards' ports, from shard 1 on."""
+    """The addresses of a member that has several shards.
+
+    Attributes:
+        url: the URL of the member's main port.
+        numbers: the port numbers of its shards, from shard 1 on.
+        ports: the same ports, each with the result of its last probe.
+    """
 
     url: str
     numbers: tuple[int, ...]
@@ -51,7 +58,12 @@ class _Sharded(NamedTuple):
 
 
 class Routes:
-    """The Homes and the NodeResolver of one shard. shard: its id. count: the number of shards of its node."""
+    """Resolves actors to shards, and shards to addresses. Implements `Homes` and `NodeResolver` for one shard.
+
+    Args:
+        shard: the id of this shard.
+        count: the number of shards of this node.
+    """
 
     def __init__(self, shard: NodeId, count: int, directory: Located, pool: ConnectionPool) -> None:
         #: The Unix sockets of this node's shards, once it has started.
@@ -83,12 +95,12 @@ class Routes:
         pool._metadata_for = self.membership.metadata_for
 
     def start(self) -> None:
-        """Start following the members' tags."""
+        """Start the background tasks that track the members, their shards' ports and their membership tokens."""
         self._probes.spawn(self._follow(), "follow the shards of members")
         self._probes.spawn(self._look_for_strangers(), "look for new members")
 
     async def close(self) -> None:
-        """Stop following and probing."""
+        """Stop tracking the members and probing their ports."""
         await self._probes.close()
         self._sharded = {}
 
@@ -101,7 +113,7 @@ class Routes:
             await asyncio.sleep(_REFRESH_PAUSE)
 
     def renew_membership(self) -> None:
-        """Let all further calls carry the present marks."""
+        """Read the membership tokens again, and make all further calls carry them."""
         self.membership.update()
         self._pool._renew_metadata()
 
@@ -144,22 +156,25 @@ class Routes:
     # ------------------------------------------------------------ actors
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
-        """See `Homes`."""
+        """Return the actor's epoch if the actor belongs to this shard, else None. See `Homes`."""
         if self._own and shard_of(reference, len(self._own)) != self._index:
             return None
         return self._directory.epoch_of(reference)
 
     def known_home(self, reference: AddressableReference) -> NodeId | None:
-        """See `Homes`."""
+        """Return the actor's shard if it is known without a lookup, else None. See `Homes`."""
         home = self._directory.known_home(reference)
         return self._narrow(home, reference) if (self._own or self._sharded) and home is not None else home
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        """See `Homes`."""
+        """Ask the directory for the actor's node, and return the shard to call. See `Homes`."""
         return self._narrow(await self._directory.resolve_addressable(addressable), addressable)
 
     def _narrow(self, home: NodeId, reference: AddressableReference) -> NodeId:
-        """Return the actor's shard on its node, or shard 0 if that shard must forward the call."""
+        """Return the actor's shard on the node `home`.
+
+        If that shard's port is unusable, return the node itself, whose shard 0 then forwards the call.
+        """
         if self._own and home == self._node_id:
             return self._own[shard_of(reference, len(self._own))]
         if (node := self._sharded.get(home)) is None or not (index := shard_of(reference, len(node.ports) + 1)):
@@ -181,7 +196,7 @@ class Routes:
         return await self._directory.resolve_node(node)
 
     def is_gone(self, node_id: NodeId) -> bool | None:
-        """Return whether a node runs no actors any more, as far as is certain here; None: nodes have no leases."""
+        """Return True if a node certainly runs no actors any more, else False. Return None if nodes have no leases."""
         directory = self._directory
         if directory.lease_ends == math.inf:
             return None
@@ -189,9 +204,13 @@ class Routes:
         return directory.permit() is not None and node_id not in running
 
     def home_for_callers(self, shard: NodeId, endpoint: str) -> tuple[NodeId, str] | None:
-        """Return the home that a reply names after this shard has answered at this endpoint; None: it names none.
+        """Return the id and URL that a reply reports as the actor's home, or None to report no home.
 
-        Callers learn of other nodes by their main ports, and each node tells them of its own shards.
+        For an actor on another node, callers get that node's main port. Each node reports only its own shards' ports.
+
+        Args:
+            shard: the shard that has answered the call.
+            endpoint: the address at which that shard has answered.
         """
         if not self._own and not self._sharded:
             return shard, endpoint
@@ -203,7 +222,7 @@ class Routes:
         return node, endpoint if known is None else known.url
 
     async def locate(self, shard: NodeId) -> tuple[NodeId, str] | None:
-        """Return the home that a reply names for an actor of another shard or node; None if it is this one, or gone."""
+        """Return the id and URL by which callers reach a shard or node. None if it is this shard, or is not found."""
         try:
             return None if shard == self._shard else self.home_for_callers(shard, await self.resolve_node(shard))
         except OrbitError:

@@ -78,12 +78,15 @@ FLUSH_GRACE = 1.0
 
 
 class OrbitConnectionService(ConnectionServiceBase):
-    """Routes the invocations of all streams to `handler`.
+    """Serves Orbit-RS's actor streams, and routes the invocations of all streams to `handler`.
 
-    node_id: our id, the source of all answers. relay: carries invocations whose route ends at another node.
-    max_concurrent: concurrent invocations per stream, including those whose answers wait to be sent. It limits memory;
-    mailboxes limit the work. The default is generous, because invocations that wait for each other across nodes hold
-    slots meanwhile. allow: raises AuthenticationError if the caller may not call a method of a type.
+    Args:
+        node_id: this node's id, which all answers name as their source.
+        relay: forwards invocations whose route ends at another node.
+        max_concurrent: the limit on concurrent invocations per stream, including those whose answers wait to be sent.
+            It limits memory; mailboxes limit the work. The default is generous, because invocations that wait for
+            each other across nodes hold slots meanwhile.
+        allow: raises AuthenticationError if the caller may not call a method of an actor type.
     """
 
     @old_calls.connection_service
@@ -102,7 +105,7 @@ class OrbitConnectionService(ConnectionServiceBase):
         self.max_concurrent = max_concurrent
         self.is_draining = False
         self._handler = handler
-        # By its class: a wrapper that passes on unknown attributes must still see every call.
+        # Look at the class, not the instance: a wrapper that delegates unknown attributes must still see every call.
         self._passing = cast(PassingHandler, handler) if hasattr(type(handler), "run_at_once") else None
         self._relay = relay
         self._streams: set[_ServerStream] = set()
@@ -115,7 +118,7 @@ class OrbitConnectionService(ConnectionServiceBase):
     async def get_connection_info(
         self, connection_info_request_proto: ConnectionInfoRequestProto
     ) -> ConnectionInfoResponseProto:
-        """Return who we are. (Orbit-RS answers with a new random key each time.)"""
+        """Return this node's id. (Orbit-RS answers with a new random key each time.)"""
         return ConnectionInfoResponseConverter.to_proto(InfoResponse(self.node_id))
 
     def __mapping__(self) -> dict[str, Any]:
@@ -228,7 +231,7 @@ class _ServerStream:
         return len(late)
 
     def _end(self, reason: Exception | None = None) -> None:
-        """Let `run` end. Only the first reason counts."""
+        """Make `run` return, or raise `reason`. Only the first call has an effect."""
         settle([self._over], reason)
 
     # ---------------------------------------------------------------- reading
@@ -336,11 +339,11 @@ class _ServerStream:
         return _decode(answer) if self._has_protos else answer
 
     def _send_in_batch(self, answer: bytes | MessageProto) -> bool:
-        """Let an answer leave in one write with others. Return False if it has to wait."""
+        """Buffer an answer for one write with other answers. Return False if the caller must use `_send` instead."""
         call = self._stream
         if self._has_protos:
             return False
-        # Turns keep a loop from starving other tasks. Only the reader is such a loop, so an answer uses none.
+        # `turns` makes a busy loop yield to other tasks. Only the reader is such a loop, so an answer uses no turn.
         turns = call.stream.turns
         call.stream.turns = 1
         try:

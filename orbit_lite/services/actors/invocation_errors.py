@@ -48,7 +48,11 @@ def write_error(error: BaseException) -> InvocationError:
 def read_error(
     reply: InvocationError, *, peer: str, method: str, actor: AddressableReference | None = None
 ) -> OrbitError:
-    """Return the error that a reply stands for. `executed` states only what the reply proves. actor: the called one."""
+    """Return the exception for a failed invocation's reply. Its `executed` states only what the reply proves.
+
+    Args:
+        actor: the actor that was called.
+    """
     error = _from_text(reply.description).at(peer=peer, method=method)
     is_actor_missing = actor is not None and reply.description == f"{AddressableNotFound.prefix}{actor}"
     if reply.platform != PLATFORM and not is_actor_missing:

@@ -30,10 +30,13 @@ STREAM = "/orbit.lite.Actors/Stream"
 
 
 class ActorPeer:
-    """One node, as callers of its actors see it. Messages are bytes, see `converters.actors`.
+    """A client for the actors of one node. Requests and replies are bytes; see `converters.actors`.
 
-    name: the node's name in errors; None: the channel's. source, target: our node id and the peer's, where they are
-    known; only the stream carries them. wrap_arguments: wrap arguments on the stream, as Orbit-RS's actors expect.
+    Args:
+        name: the node's name in errors. None uses the channel's name.
+        source: the caller's node id, if known. Only Orbit-RS's stream carries it.
+        target: the peer's node id, if known. Only Orbit-RS's stream carries it.
+        wrap_arguments: whether to wrap arguments on the stream, as Orbit-RS's actors expect.
     """
 
     def __init__(
@@ -59,7 +62,10 @@ class ActorPeer:
         return InvocationStream(channel, peer=name, source=source, target=target)
 
     def limit(self, request: int | None, reply: int | None) -> None:
-        """Lower the most bytes of messages, except on Orbit-RS's stream, where one call would break all others."""
+        """Lower the size limits of requests and replies, in bytes. None leaves a limit as it is.
+
+        The limits do not apply on Orbit-RS's stream, where one oversized call would break all other calls.
+        """
         if isinstance(self._channel, PooledChannel) and (request, reply) != (None, None):
             self._channel = copy(self._channel)
             self._channel.target = self._channel.target.limited(request, reply)
@@ -73,8 +79,12 @@ class ActorPeer:
     async def invoke(self, call: bytes, *, timeout: float, metadata: Metadata | None = None) -> bytes:
         """Send an InvokeRequest and return the InvokeResponse.
 
-        timeout: seconds; the deadline of the calling handler applies, too. Raises the node's error, or the reason why
-        there is no answer; its `executed` says whether the call may have run.
+        Args:
+            timeout: seconds. The deadline of the calling handler applies, too.
+
+        Raises:
+            OrbitError: the node's error, or the reason why there is no answer. Its `executed` says whether the call may
+                have run.
         """
         deadline = monotonic() + timeout
         while True:
@@ -86,13 +96,20 @@ class ActorPeer:
             timeout = max(0.0, deadline - monotonic())
 
     def ask(self, call: bytes, timeout: float, metadata: Metadata | None = None) -> Awaitable[bytes]:
-        """Make one attempt of `invoke`, and pass its error to `must_resend`. This saves a caller's loop a coroutine."""
+        """Make one attempt of `invoke`. If it fails, the caller must pass the error to `must_resend`.
+
+        A caller that has its own retry loop saves one coroutine this way.
+        """
         if self._has_stream_only and self._stream.losses == self._losses:
             return self._invoke_by_stream(call, timeout)
         return self._channel.ask(self._invoke, call, timeout, NOTHING if metadata is None else as_metadata(metadata))
 
     def must_resend(self, call: bytes, error: OrbitError) -> bool:
-        """Return whether the call did not run, and `ask` will take another way now. Name its method in the error."""
+        """Return whether a failed call must be resent because the node speaks only Orbit-RS's stream.
+
+        If so, the call has not run, and `ask` uses the stream from now on. In any case, `error.method` is set to the
+        actor's method.
+        """
         is_grpc = error.method == INVOKE  # errors of Orbit-RS's stream have the actor's method already
         if is_grpc or error.method is None:
             error.method = _method_of(call)
@@ -149,6 +166,6 @@ class ActorPeer:
 
 
 def _method_of(call: bytes) -> str:
-    """Return the method's name for errors: in gRPC, all actors have the same method."""
+    """Return `Type.method` of a serialized call, for errors. The gRPC method is the same for all actors."""
     request, _ = read_call(call)
     return f"{request.reference.addressable_type}.{request.method}"

@@ -32,10 +32,14 @@ _FRESH = 0.01 if FAST else 0.0
 
 
 class PeerStreams:
-    """The Invoker of a running node.
+    """Calls actors on other nodes. It is the `Invoker` of a running node.
 
-    node_id: our id. resolver: knows where the other nodes are; we keep asking it, to find a node that has moved.
-    config: the node's settings. name_home: returns the home that a reply names, given who answered and where.
+    Args:
+        node_id: this node's id.
+        resolver: finds the addresses of other nodes. It is asked again and again, to find a node that has moved.
+        config: the node's settings.
+        name_home: returns the id and URL that a reply reports as the actor's home, given the id and address of the
+            node that has answered.
     """
 
     @old_calls.peer_streams
@@ -48,9 +52,9 @@ class PeerStreams:
         *,
         name_home: Callable[[NodeId, str], tuple[NodeId, str] | None] = lambda node_id, url: (node_id, url),
     ) -> None:
-        #: Called with each node that is gone.
+        #: Called with the id of each node that has left or failed.
         self.on_forget: Callable[[NodeId], None] | None = None
-        #: Called then, too: the node's actors have other homes now.
+        #: Called at the same time, without an argument: that node's actors have other homes now.
         self.on_gone: Callable[[], None] = lambda: None
         self._node_id = node_of(node_id)  # Orbit-RS knows no shards
         self._name_home = name_home
@@ -58,7 +62,7 @@ class PeerStreams:
         self._pool = pool
         self._config = config or ActorConfig()
         self._peers: dict[NodeId, tuple[str, ActorPeer]] = {}
-        self._recent: dict[NodeId, tuple[float, ActorPeer, bytes]] = {}  # until when, the peer, and the replies' home
+        self._recent: dict[NodeId, tuple[float, ActorPeer, bytes]] = {}  # expiry, peer, encoded home for replies
         self._ending = Tasks()
         self._is_closed = False
 
@@ -89,7 +93,7 @@ class PeerStreams:
                 yield read_result(reply)[0]
 
     async def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
-        """See `OtherNodes`."""
+        """Subscribe to a topic at another node, and yield its updates. See `OtherNodes`."""
         async with aclosing(subscribe_at(self._pool, await self.resolve_node(node_id), topic, forwards)) as updates:
             async for update in updates:
                 yield update
@@ -97,7 +101,7 @@ class PeerStreams:
     async def pass_on_stream(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Like `pass_on`, for a streaming method. Only the first reply names the home."""
+        """Forward a call of a streaming method, and yield the replies. Only the first reply names the actor's home."""
         endpoint, peer = await self._find(node_id)
         home = self._name_home(node_id, endpoint)
         replies = peer.stream(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
@@ -123,7 +127,7 @@ class PeerStreams:
         return reply + field if peer.speaks_actors else reply
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return a node's endpoint for other calls through the pool, so that `forget` ends those, too."""
+        """Return a node's endpoint, and remember it, so that `forget` also ends other pooled calls to that endpoint."""
         endpoint, _ = await self._find(node_id)
         return endpoint
 
@@ -184,7 +188,7 @@ class PeerStreams:
 
 
 def _context(*, is_critical: bool = False) -> Metadata | None:
-    """Return the trace and the client of the call that is being served, for downstream calls."""
+    """Return the metadata for downstream calls: the trace context and the client of the call being served."""
     pairs = [(name, value) for name, value in current_metadata().items() if name in _TRACE_CONTEXT]
     pairs += caller_metadata()
     if is_critical:

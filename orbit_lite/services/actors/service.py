@@ -33,10 +33,11 @@ class _Response(bytes):
 
 
 class ActorsService(lite.ActorsBase):
-    """Dispatches calls to `handler`.
+    """Serves `orbit.lite.Actors`: runs each call through `handler`, or forwards it to the actor's node.
 
-    passage: forwards calls to other nodes. allow: raises AuthenticationError if the caller may not call a method of a
-    type.
+    Args:
+        passage: forwards calls to other nodes.
+        allow: raises AuthenticationError if the caller may not call a method of an actor type.
     """
 
     def __init__(
@@ -59,7 +60,7 @@ class ActorsService(lite.ActorsBase):
         return {INVOKE: self._answer_at_once}
 
     def _answer_at_once(self, data: bytes) -> bytes | None:
-        """Fast path of `invoke` for a call that runs here in one step. Return None for all others."""
+        """Fast path of `invoke`: answer a call that runs on this shard without waiting. Return None for other calls."""
         if self.is_draining or (short := read_short(data)) is None:
             return None
         reference, method, arguments, _, _ = short
@@ -129,12 +130,20 @@ class ActorsService(lite.ActorsBase):
             raise for_caller(error)  # noqa: B904  # it is the same error
 
     def _source(self) -> NodeId | None:
-        """Return our own id if the node drains and another of its shards calls: the handler still serves those."""
+        """Return this node's id if the node drains and the caller is another of its shards, else None.
+
+        A draining handler still serves calls whose source is its own node.
+        """
         call = current_call() if self.is_draining else None
         return self.node_id if call is not None and call.peer.host is None else None
 
     def _read(self, data: bytes) -> tuple[bytes, InvocationRequest, int]:
-        """Return an InvokeRequest as it may run, its call, and how often it was forwarded. Raises OrbitError."""
+        """Decode an InvokeRequest, and check that the caller may make the call. Raises OrbitError.
+
+        Returns:
+            The bytes to forward, the decoded call, and how often it was forwarded. `check_invocation` may rewrite
+            the call, and then the bytes are rewritten, too.
+        """
         if self.is_draining and self._source() is None:
             raise DrainingError(f"node {self.node_id} takes no new calls")
         request, attempts = read_call(data)
@@ -148,12 +157,15 @@ class ActorsService(lite.ActorsBase):
         return self._passage.pass_on(node_id, call, attempts=attempts, timeout=timeout, metadata=_callers_metadata())
 
     async def _fetch(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> JsonText:
-        """Forward a call, and mark the response, since `handle` may also return a result of this node."""
+        """Forward a call, and wrap the reply in `_Response`, so that `invoke` can tell it from a local result."""
         return _Response(await self._pass_on(call, node_id, attempts, timeout))
 
 
 def for_caller(error: OrbitError) -> OrbitError:
-    """Tell the caller whether its call ran, even if the error comes from another node."""
+    """Prepare an error for sending to the caller, and return it.
+
+    Its metadata then says whether the call has run, even if the error comes from another node.
+    """
     error.peer = None
     error.metadata = ((EXECUTED_METADATA, error.executed.value),)
     if isinstance(error, DeadlineExceeded | ResourceExhausted) and not error.retryable:
@@ -164,13 +176,16 @@ def for_caller(error: OrbitError) -> OrbitError:
 
 
 def _note_wait(method: str) -> None:
-    """Let no drain wait for a caller that waits for a run, perhaps on another node. The caller asks again."""
+    """If the current call waits for a workflow run, let a drain end the call instead of waiting for it.
+
+    The run may be on another node. The caller asks again.
+    """
     if method.endswith("$wait") and (call := current_call()) is not None:
         cast("ServerCall[bytes, bytes]", call._answering())._is_standing = True
 
 
 def _check_spare(request: InvocationRequest, timeout: float | None) -> None:
-    """Raise ClusterError if a client's call poses as part of a step, which may exceed the node's limits."""
+    """Raise ClusterError if a client's call claims to come from a workflow step, to exceed the node's time limits."""
     if timeout and has_spare_time(request, timeout):
         check_node(current_call())
 
@@ -181,7 +196,10 @@ def _time_left() -> float | None:
 
 
 def _callers_metadata() -> Metadata | None:
-    """Return the caller's metadata, such as a trace's context, without what nodes say about themselves."""
+    """Return the metadata to forward with the current call, such as its trace context and its client's identity.
+
+    Other `orbit-` entries, with which nodes describe themselves, are dropped, except the flag of a critical call.
+    """
     pairs: tuple[tuple[str, str | bytes], ...] = caller_metadata()
     if given := current_metadata().items():
         pairs = *(pair for pair in given if not pair[0].startswith("orbit-") or pair[0] == CRITICAL_METADATA), *pairs

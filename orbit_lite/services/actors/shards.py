@@ -1,4 +1,4 @@
-"""`orbit.lite.Shards`, and the relay by which shard 0 passes requests on to the others."""
+"""`orbit.lite.Shards`, and the relay by which shard 0 forwards requests to the other shards of its node."""
 
 from __future__ import annotations
 
@@ -23,10 +23,13 @@ _INDEXES: Final[Mapping[object, int]] = {str(index): index for index in range(1,
 
 
 class ShardsService(lite.ShardsBase):
-    """Says which shard answers. ports: the ports of the node's shards, from shard 1 on.
+    """Tells a caller which shard answers at this address, and what that shard knows about a node.
 
-    is_gone: returns whether the cluster has replaced a node; None if this one cannot tell about any. is_cut_off:
-    returns whether this node has lost its lease, and has not got it back. token_of: see `MembershipTokens.for_clients`.
+    Args:
+        ports: the ports of the node's shards, from shard 1 on.
+        is_gone: returns whether the cluster has replaced a node, or None if this node cannot tell that of any node.
+        is_cut_off: returns whether this node has lost its lease, and has not got it back.
+        token_of: returns the membership token that clients send to a node.
     """
 
     def __init__(
@@ -44,7 +47,7 @@ class ShardsService(lite.ShardsBase):
         self._token_of = token_of
 
     async def describe(self, describe_shard_request: lite.DescribeShardRequest) -> lite.ShardDescription:
-        """Return the shard's id and the ports of all."""
+        """Return this shard's id, the ports of its node's shards, and the status of the node that the request names."""
         about = describe_shard_request.about
         is_gone = self._is_gone(node_of(NodeId.parse(about) if about else self._shard))
         tags = shard_tags(self._ports)
@@ -54,9 +57,10 @@ class ShardsService(lite.ShardsBase):
 
 
 class Relaying:
-    """A service of shard 0 that relays the unary requests which are `addressed_to` another shard of its node.
+    """Wraps a service of shard 0, and forwards the unary requests that are `addressed_to` another shard of its node.
 
-    resolver: knows the endpoints of the shards.
+    Args:
+        resolver: finds the endpoints of the shards.
     """
 
     def __init__(self, service: Servable, node_id: NodeId, resolver: NodeResolver, pool: ConnectionPool) -> None:
@@ -79,7 +83,7 @@ class Relaying:
         if index is None or not call.method.is_unary:
             await here(call)
             return
-        check_node(call.context)  # the shard takes the request for one of a node
+        check_node(call.context)  # the receiving shard will trust the request as coming from a node
         if (number := _INDEXES.get(index)) is None:
             raise ParseError(f"{SHARD_METADATA}: {quote(str(index))!r} is not the number of a shard")
         endpoint = await self._resolver.resolve_node(shard_id(self._node_id, number))

@@ -110,11 +110,15 @@ class _Call:
 
 
 class InvocationStream:
-    """One persistent stream over `channel`.
+    """Invokes actors over one persistent Orbit-RS stream on `channel`. Call `close` at the end.
 
-    peer: the other end's name in errors. source: our node id; None for clients that are not nodes. target: the peer's
-    node id, if it is known. max_in_flight: unanswered calls, as many as an orbit-lite server runs at once for one
-    stream; further calls wait. max_waiting: calls that may wait, as in Orbit-RS. Call `close` at the end.
+    Args:
+        peer: the other end's name in errors.
+        source: the caller's node id. None for clients that are not nodes.
+        target: the peer's node id, if it is known.
+        max_in_flight: the limit on unanswered calls. Further calls wait. The default is as many as an orbit-lite
+            server runs at once for one stream.
+        max_waiting: the limit on calls that wait to be sent, as in Orbit-RS.
     """
 
     @old_calls.invocation_stream
@@ -139,7 +143,7 @@ class InvocationStream:
         self._queue: OrderedDict[_Call, None] = OrderedDict()
         self._pending: dict[int, _Call] = {}
         self._next_id = 1
-        self._dropped = Counter[bool]()  # answers for which nobody waited, by whether they were asked for
+        self._dropped = Counter[bool]()  # unawaited answers. True: late ones. False: never requested
         self._work = asyncio.Event()
         self._runner: asyncio.Task[None] | None = None
         self._is_open = False
@@ -162,13 +166,18 @@ class InvocationStream:
         return len(self._queue)
 
     async def invoke(self, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None) -> JsonText:
-        """Send one invocation and wait for its result.
+        """Send one invocation, and return its result as JSON text.
 
-        attempts: how often it was forwarded before. timeout: seconds; the deadline of the calling handler applies, too.
-        Raises the peer's error, TimeoutError, ConnectionLost, or the reason why the stream cannot be opened; `executed`
-        says whether the call may have run. Raises OverloadedError when too many calls wait.
+        The `executed` of a raised error says whether the call may have run.
 
-        A call without a timeout is deprecated, and returns the result's value instead of its text.
+        Args:
+            attempts: how often the call was forwarded before.
+            timeout: seconds. The deadline of the calling handler applies, too. A call without a timeout is deprecated,
+                and returns the result's value instead of its text.
+
+        Raises:
+            OverloadedError: too many calls wait to be sent.
+            OrbitError: the peer's error, TimeoutError, ConnectionLost, or the reason why the stream cannot be opened.
         """
         if timeout is None:
             return cast(JsonText, await _compat.load("services._old_forms").invoke(self, request, attempts))
@@ -195,7 +204,7 @@ class InvocationStream:
         raise SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method)
 
     async def _exchange(self, call: _Call, limit: float) -> Content | str:
-        """Queue a call, and return its answer: the JSON text of a result, or any content."""
+        """Queue a call, and return its answer: the JSON text of a usual result, or else the decoded message content."""
         self._queue[call] = None
         self._work.set()
         if self._runner is None:
@@ -369,7 +378,7 @@ class InvocationStream:
         self._queue.clear()
 
     def _lost(self, call: _Call, error: OrbitError) -> OrbitError:
-        """Return the call's error for the loss of its stream. Each call needs its own, as each is raised separately."""
+        """Return a new error for one call whose stream was lost. Calls cannot share an error: each raises its own."""
         executed = Executed.MAYBE if call.is_sent and error.executed is not Executed.NO else Executed.NO
         made: OrbitError
         if error.executed is Executed.NO and not isinstance(error, NetworkError):
@@ -443,7 +452,10 @@ def _too_large(call: _Call, reason: str) -> ResourceExhausted:
 
 
 def _convert(data: bytes) -> tuple[int, Content | ConversionError]:
-    """Return the id of any answer, with its content or why that is invalid. Raises Internal if it is no message."""
+    """Decode an answer of any kind. Return its message id, and its content or the error that makes it invalid.
+
+    Raises Internal if the bytes are not a message at all.
+    """
     try:
         state = fields(MessageProto.FromString(data))
     except SerializationError as error:

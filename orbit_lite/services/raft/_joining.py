@@ -37,24 +37,30 @@ _POLL = 0.02
 
 @dataclass(eq=False, repr=False)
 class Joining:
-    """Retries until the leader has confirmed this node's name and address.
+    """Asks to join the cluster, again and again, until the leader has confirmed this node's name and address.
 
-    contacts: addresses to ask, besides the members that the store knows. settled: called in a thread, once this node is
-    a member.
+    Attributes:
+        contacts: addresses to ask, besides the members that the store knows.
+        settled: called in a thread once this node is a member.
+        on_founding: called when `founding` has changed.
     """
 
     consensus: RaftConsensus
     transport: GrpcRaftTransport
     contacts: Sequence[str]
     settled: Callable[[], None]
-    #: The founding of the cluster that lets this node in. The log has it only after a copy, which can take minutes.
+    #: The founding id of the cluster that admits this node. Copying the log, which has it too, can take minutes.
     founding: str = ""
     on_founding: Callable[[], None] = lambda: None
     _was_member: bool = False
     _tasks: Tasks = field(default_factory=Tasks)
 
     def start(self, address: str, *, was_member: bool) -> None:
-        """Start asking to join, once others can reach this node at `address`. was_member: it was a member before."""
+        """Start asking to join, in the background. Call it once other nodes can reach this node at `address`.
+
+        Args:
+            was_member: whether this node has been a member of the cluster before.
+        """
         self._was_member = was_member
         self.consensus.waits = "it has just begun to ask"
         self._tasks.spawn(self._run(address), "join")
@@ -66,7 +72,7 @@ class Joining:
     async def _run(self, address: str) -> None:
         consensus, tries = self.consensus, 0
         while consensus.is_running and is_shared_with_first_release(consensus.store) and not self._is_newcomer:
-            consensus.waits = ""  # that release neither asks to join nor answers: its members have their addresses
+            consensus.waits = ""  # the first release has no Join: its members know each other's addresses
             await asyncio.sleep(_PAUSE.longest / 10)
         while consensus.is_running:
             try:
@@ -98,7 +104,7 @@ class Joining:
         consensus.waits = ""
 
     async def _try(self, address: str) -> str:
-        """Try once. Return the reason if the join is not confirmed yet, else an empty string. Raises JoinRefused."""
+        """Ask to join once. Return "" if the join is confirmed, else the reason why not. Raises JoinRefused."""
         consensus = self.consensus
         store = store_name(consensus.store.store_id, consensus.store.life)
         claim = Claim(consensus.cluster_id, consensus.node_id, store, consensus.founding, self._was_member, address)
@@ -198,7 +204,10 @@ class Joining:
 
 
 def _reason(error: OrbitError, *, is_newcomer: bool) -> str:
-    """Return why a contact did not answer. A member gets no advice to found a cluster: that would split its own."""
+    """Return the text that explains why a contact did not answer a request to join.
+
+    Only a newcomer is advised to found a cluster: a member that did so would split its cluster.
+    """
     if error.code is not Status.UNIMPLEMENTED:
         return error.message
     if is_newcomer:

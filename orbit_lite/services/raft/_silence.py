@@ -1,6 +1,6 @@
 """Time limits that count silence, not duration: on a slow link, a large message takes as long as it needs.
 
-A server confirms a long request while it arrives. So a connection that receives nothing carries nothing.
+A server acknowledges a long request while it arrives. So if a connection receives nothing, no request is moving on it.
 """
 
 from __future__ import annotations
@@ -45,7 +45,10 @@ async def unless_silent(answer: Awaitable[R], connection: Connection, timeout: f
 
 
 async def with_signs(replies: AsyncIterator[R], connection: Connection, sign: R) -> AsyncGenerator[R, None]:
-    """Yield the replies of a connection's only call. While the bytes of a reply arrive, yield `sign` now and then."""
+    """Yield the replies of a call, and `sign` every few seconds while the bytes of a long reply are still arriving.
+
+    The call must be the only one on its connection.
+    """
 
     async def receive() -> R | None:
         return await anext(replies, None)

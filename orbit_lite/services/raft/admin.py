@@ -26,12 +26,14 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class RaftMemberReport:
-    """A member. Only the leader knows more than its id, address and vote; on other nodes the rest is empty or zero.
+    """The status of one member of a Raft cluster, as one node reports it.
+
+    Only the leader knows more than the id, address and vote. On other nodes, the other fields are empty or zero.
 
     Attributes:
-        silence: seconds since its last answer.
-        why_no_vote: what keeps a learner from a vote that the cluster needs.
-        stall: seconds for which it has answered heartbeats but taken no entries. 0 until that is overdue.
+        silence: seconds since the member's last answer.
+        why_no_vote: why a learner is not a voter, although the cluster needs another voter.
+        stall: seconds for which the member has answered heartbeats but accepted no entries. 0 until that is overdue.
     """
 
     node_id: NodeId
@@ -46,12 +48,13 @@ class RaftMemberReport:
 
 @dataclass(frozen=True, slots=True)
 class RaftReport:
-    """A node's consensus at one moment.
+    """The status of one node's Raft consensus at one moment.
 
-    failure: why it no longer takes part; waits: why it does not take part yet, or applies nothing yet; fault: what a
-    peer did wrong.
-
-    metrics: its counts since its start: time series, named as Prometheus writes them.
+    Attributes:
+        failure: why the node no longer takes part in consensus.
+        fault: what a peer did wrong.
+        metrics: the node's counts since its start, by the names of their Prometheus time series.
+        waits: why the node does not take part yet, or applies no entries yet.
     """
 
     node_id: NodeId
@@ -79,7 +82,7 @@ class _MemberConverter(Converter[RaftMemberReport, lite.RaftMember]):
 
 
 class _ReportConverter(Converter[RaftReport, lite.GetRaftStatusResponse]):
-    """Clients read with it. A node writes the message itself, since it sends the labels of its samples apart."""
+    """Reads a `RaftReport` on the client. The server builds the message by hand, to send sample labels separately."""
 
     node_id = Field(form=NODE)
     leader = Field("leader_id", NODE_OR_NONE)
@@ -97,14 +100,17 @@ class AddNode(Protocol):
 
 
 class RaftAdminService(ClosingService, lite.RaftAdminBase):
-    """Serves one node's consensus.
+    """Lets operators inspect and change one node's Raft consensus.
 
-    allow_remote: let other machines change the cluster and copy its data. backup: yields the bytes of a backup file, in
-    pieces of at most 1 MiB; None = this node makes no backups. add: replaces `RaftConsensus.add_node`, which does not
-    check who answers at an address. removed: called with each node that was removed. addresses: returns where this node
-    reaches its peers; the log has no address for a founder at first. erase: takes a snapshot, removes deleted data
-    from the node's files, and returns what prevented that, or "". resume: ends the pause after a restore, and returns
-    whether there was one.
+    Args:
+        allow_remote: whether callers on other machines may change the cluster and copy its data.
+        backup: yields the bytes of a backup file, in pieces of at most 1 MiB. None if this node makes no backups.
+        add: replaces `RaftConsensus.add_node`, which does not check which node answers at an address.
+        removed: called with each node that was removed.
+        addresses: returns the addresses at which this node reaches its peers. At first, the log has no address for a
+            founder.
+        erase: takes a snapshot, and removes deleted data from the node's files. Returns what prevented that, or "".
+        resume: ends the pause that follows a restore. Returns whether there was such a pause.
     """
 
     def __init__(
@@ -216,7 +222,10 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
 
 
 class RaftAdminClient:
-    """Asks the node behind `channel`. All methods raise OrbitError; NotLeader names the leader if it is known."""
+    """Calls `RaftAdminService` on the node behind `channel`.
+
+    All methods raise OrbitError. NotLeader names the leader if it is known.
+    """
 
     def __init__(self, channel: Any) -> None:
         self._stub = lite.RaftAdminStub(channel)
@@ -247,7 +256,11 @@ class RaftAdminClient:
         await self._stub.remove_node(request, timeout=timeout)
 
     async def _erase(self, *, timeout: float | None = None) -> tuple[int, int, str]:
-        """Like `snapshot`, and also return why deleted data may still be in the node's files, or ""."""
+        """Have the node write a snapshot and erase deleted data from its files.
+
+        Returns:
+            The snapshot's index, its size in bytes, and why deleted data may still be in the files, or "".
+        """
         answer = await self._stub.take_snapshot(lite.TakeSnapshotRequest(), timeout=timeout)
         problem = "its release erases nothing" if answer.not_erased is None else quote(answer.not_erased, 1000)
         return answer.index, answer.size, problem
@@ -257,13 +270,17 @@ class RaftAdminClient:
         return (await self._erase(timeout=timeout))[:2]
 
     async def backup(self, *, timeout: float | None = None) -> AsyncGenerator[bytes, None]:
-        """Yield a backup file in pieces; its checksum shows whether it is complete. timeout: seconds for all pieces."""
+        """Yield a backup file in pieces. The file's checksum shows whether it is complete.
+
+        Args:
+            timeout: seconds for all pieces together.
+        """
         async with aclosing(self._backup_chunks(timeout)) as chunks:
             async for chunk in chunks:
                 yield chunk.data
 
     async def _backup_chunks(self, timeout: float | None) -> AsyncGenerator[lite.BackupChunk, None]:
-        """Like `backup`, with the size of the whole."""
+        """Yield a backup file as protobuf chunks, which also carry the size of the whole file."""
         chunks: Any = self._stub.backup(lite.BackupRequest(), timeout=timeout)
         async with aclosing(chunks):
             async for chunk in chunks:

@@ -4,8 +4,8 @@ A node says who it is and where others can reach it (`orbit.lite.RaftMembership/
 back and changes nothing unless the same node answers there with the same store. So every new member can be reached, and
 nobody can move a member by a claim alone.
 
-A request does what it can in a few seconds and says whether anything is left to do. The node retries it until it is
-settled, even if the leader changes meanwhile. Then the node is a learner; `Voters` decides who votes.
+A request does what it can in a few seconds and says whether anything is left to do. The node retries until nothing is
+left, even if the leader changes meanwhile. Then the node is a learner; `Voters` decides who votes.
 """
 
 from __future__ import annotations
@@ -41,9 +41,13 @@ _REQUEST = CALL_BACK * 2 + _STEP * 2 + 1.0
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """What a node says about itself.
+    """What a node says about itself when it asks to join.
 
-    store: see `store_name`. founding: see `founding_id`. was_member: it has been a member of the cluster before.
+    Attributes:
+        store: identifies the node's Raft store and its incarnation; see `store_name`.
+        founding: the founding id of the node's cluster; see `founding_id`.
+        was_member: whether the node has been a member of the cluster before.
+        address: where other nodes can reach the node.
     """
 
     cluster_id: str
@@ -56,7 +60,14 @@ class Claim:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A member's answer. waits: why the request is not settled yet. leader: if it is known, the node to ask next."""
+    """A member's answer to a request to join.
+
+    Attributes:
+        is_settled: whether the request is complete, so that the node need not ask again.
+        waits: why the request is not complete yet.
+        founding: the founding id of the member's cluster.
+        leader: the node to ask next, if the leader is known.
+    """
 
     is_settled: bool = False
     waits: str = ""
@@ -86,9 +97,13 @@ class JoinHandler:
         self._adding: set[asyncio.Task[None]] = set()
 
     async def join(self, claim: Claim, *, host: str = "") -> Verdict:
-        """Advance a node's request to join as far as possible now. host: the caller's host.
+        """Advance a node's request to join as far as is possible now.
 
-        Raises ClusterMismatch, FoundedApart, WipedNode for a node that must give up.
+        Args:
+            host: the caller's host, for the limit on concurrent requests.
+
+        Raises:
+            ClusterMismatch, FoundedApart, WipedNode: the node can never join, and must give up.
         """
         consensus = self._consensus
         if claim.store == store_name(consensus.store.store_id, consensus.store.life):
@@ -192,9 +207,10 @@ class JoinHandler:
     # ------------------------------------------------------------ other members
 
     async def _redirect(self, claim: Claim) -> Verdict:
-        """Return the leader. If there is none, note the address of a member that has moved: its vote may be needed.
+        """Answer a request to join on a member that does not lead, by naming the leader.
 
-        The leader itself may ask, too: other members check its new address before it announces it.
+        If there is no leader, record the new address of a member that has moved: its vote may be needed. The leader
+        itself may ask, too, so that other members check its new address before it announces that address.
         """
         verdict = self._verdict()
         if verdict.leader == claim.node_id:
@@ -222,10 +238,15 @@ class JoinHandler:
         check_founding(claim.node_id, claim.founding, consensus.founding)
 
     async def _prove(self, claim: Claim, former: str) -> None:
-        """Call the node back. Raises ClusterMismatch when another node answers, ChangeRefused when none does.
+        """Call a joining node back, to check that it answers at the address that it claims.
 
-        former: the node's earlier address. If another process still answers there with the same store, one of the two
-        is a copy: raises ChangeRefused, too.
+        Args:
+            former: the node's earlier address, or "".
+
+        Raises:
+            ClusterMismatch: another node answers.
+            ChangeRefused: no node answers, or the node lacks a state machine that the cluster uses. Also if another
+                process still answers at `former` with the same store, since one of the two is then a copy.
         """
         try:
             found = await who_is_at(self._transport.pool, claim.address)
@@ -281,9 +302,10 @@ class AdmissionService(lite.RaftMembershipBase):
 
 
 async def ask_to_join(pool: ConnectionPool, contact: str, claim: Claim) -> Verdict:
-    """Ask the node at `contact`.
+    """Send one request to join to the node at the address `contact`, and return its answer.
 
-    Raises OrbitError: its code is FAILED_PRECONDITION when the node is refused permanently, and the message says why.
+    Raises:
+        OrbitError: its code is FAILED_PRECONDITION if this node is refused permanently, and the message says why.
     """
     request = _ClaimConverter.to_proto(claim)
     path = "/orbit.lite.RaftMembership/Join"

@@ -42,11 +42,12 @@ _log = logging.getLogger("orbit_lite.services")
 
 
 def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_only: Container[str] = ()) -> list[Any]:
-    """Return the services for a Server, or for grpclib's, where they are slower.
+    """Return the gRPC services of a Raft node, for a `Server` or for grpclib's server, where they are slower.
 
-    require_identity: refuse peers that do not identify themselves. False is for tests: any gRPC client can then pretend
-    to be a node, and a node that lost its store is not noticed. voters_only: state machines to which only peers with
-    the role `voter` may propose.
+    Args:
+        require_identity: refuse peers that do not identify themselves. False is for tests: any gRPC client can then
+            pretend to be a node, and a node that lost its store is not noticed.
+        voters_only: the state machines to which only peers with the role `voter` may propose.
     """
     gate = _Gate(node, require_identity=require_identity)
     return [_ConsensusService(gate), _PeerService(gate, voters_only)]
@@ -66,7 +67,11 @@ class _Gate:
         self._checked: dict[object, tuple[NodeId, str]] = {}  # … and the valid ones
 
     async def ask(self, request: Request, sender: NodeId, *, transfer: bool = False) -> Any:
-        """Return the node's answer. sender: as the request names it. Raises what `check` or the node raises."""
+        """Check the caller, hand its request to the Raft node, and return the answer. Raises what either step raises.
+
+        Args:
+            sender: the sender that the request names.
+        """
         await self.check(sender)
         return await self.node.handle(request, transfer=transfer)
 
@@ -81,9 +86,13 @@ class _Gate:
             raise
 
     async def check(self, claimed: NodeId | None) -> NodeId | None:
-        """Check and return the caller, if identities are required. claimed: the sender that its message names.
+        """Check the caller's identity, and return its node id. Return None if identities are not required.
 
-        Raises ClusterMismatch, WipedNode, or what `meet` raises.
+        Args:
+            claimed: the sender that the caller's message names, if any.
+
+        Raises:
+            OrbitError: ClusterMismatch, WipedNode, or what `RaftConsensus.meet` raises.
         """
         if not self._require_identity:
             return None
@@ -104,7 +113,10 @@ class _Gate:
         return sender
 
     def noted(self, call: CallContext) -> tuple[NodeId, str]:
-        """Return the caller of a stream and its store if `check` would pass it now, and at once. Raises OrbitError."""
+        """Return the node id and store name of a stream's caller, without waiting.
+
+        Raises OrbitError if `check` would refuse the caller, or would first have to save the name of its store.
+        """
         sender, store = self._introduced(call)
         if sender not in self.node.store.peers() and not self.node.core.is_member(sender):
             return sender, store  # only members' stores are noted, and a node that joins knows no members yet
@@ -253,7 +265,7 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
 
 
 class RaftServer:
-    """Serves one node on one address. `async with`, or `close`."""
+    """A running gRPC server for one Raft node. Use it with `async with`, or call `close`."""
 
     def __init__(self, server: Server, address: str) -> None:
         self._server = server

@@ -1,7 +1,8 @@
 """Keeps the transactions of callers with different rights apart, whatever ids they choose.
 
-Nodes, and clients whom the rules deny no call, use an id as it is. For any other client it stands for two ids: one that
-it shares with all callers of the same rights, and one of its own, which still finds the outcome if its rights change.
+For nodes, and for clients that may make every call, a transaction's id is saved unchanged. For any other client, two
+derived ids are saved. All callers with the same rights share the first. The second belongs to this caller alone, and
+still finds the outcome if the caller's rights change.
 """
 
 from __future__ import annotations
@@ -13,9 +14,16 @@ from orbit_lite.errors import AuthenticationError, Status, quote
 
 
 class Ids:
-    """What an id stands for. caller, rights: see `Guard._client`.
+    """The ids under which one caller's transaction is saved.
 
-    saved: the ids under which it commits. own: the one that depends on the caller's name, if it has one.
+    Args:
+        id: the id that the caller has chosen.
+        caller: the caller's name, or ""; see `Guard._client`.
+        rights: a text that stands for the caller's rights, or "" if they are unlimited.
+
+    Attributes:
+        saved: the ids under which the transaction commits.
+        own: the id that is derived from the caller's name, or "" if the caller has no name.
     """
 
     def __init__(self, id: str, caller: str, rights: str) -> None:

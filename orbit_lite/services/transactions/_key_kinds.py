@@ -45,7 +45,7 @@ def _pack(kinds: Sequence[KeyKind]) -> bytes:
 
 
 def _unpack(packed: bytes, count: int) -> list[KeyKind]:
-    """Return the kinds of so many actors; none if the metadata is empty. Raises ValueError if it is too long."""
+    """Decode the key kinds of `count` actors. Empty metadata gives an empty list. Raises ValueError if too long."""
     if (len(packed) - 1) * len(_SHIFTS) >= count:
         raise ValueError("more kinds than actors")
     kinds = [_KINDS[byte >> shift & 0b11] for byte in packed for shift in _SHIFTS]
@@ -53,14 +53,18 @@ def _unpack(packed: bytes, count: int) -> list[KeyKind]:
 
 
 class KindReader:
-    """Gives the keys in received requests their kinds. declared: returns the kind that a type declares, or None."""
+    """Restores the kinds (string, integer, ...) of the actor keys in received requests.
+
+    Args:
+        declared: returns the kind of key that an actor type declares, or None.
+    """
 
     def __init__(self, declared: Callable[[str], KeyKind | None]) -> None:
         self._declared = declared
         self._warned: set[str] = set()
 
     def assumed(self, addressable_type: str) -> KeyKind:
-        """Return the kind with which the converters read a key."""
+        """Return the kind as which a type's keys are first decoded: the declared kind, or else string."""
         return self._declared(addressable_type) or KeyKind.STRING
 
     def restore(

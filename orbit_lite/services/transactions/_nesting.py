@@ -1,4 +1,4 @@
-"""The call to a coordinator that both clients and nodes make."""
+"""Sends the beginning or end of a nested transaction to its coordinator. Both clients and nodes use it."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Brings the traceback of a failed method to the node of the workflow's step that has called it.
+"""Brings the traceback of a failed method to the node of the workflow step that has called the method.
 
-It travels as metadata of the error, and only in answers to nodes. The receiver turns it into the error's cause. No node
-passes the metadata of an error on, also not one of an earlier release, so no client gets it.
+The traceback travels as metadata of the error, and only in answers to nodes. The receiver turns it into the error's
+cause. No node of any release forwards the metadata of an error, so no client gets the traceback.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ _MAX_TRAILERS: Final = 12_000
 
 
 class RemoteTraceback(BaseException):
-    """Has the lines of another node's traceback as its notes. It is no Exception, so no workflow's code gets it."""
+    """The cause of an error from another node, with that node's traceback as its notes.
+
+    It is not an `Exception`, so that a workflow's code never receives it.
+    """
 
     __module__ = "orbit_lite"
 

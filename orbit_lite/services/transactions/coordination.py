@@ -43,12 +43,18 @@ __all__ = ["TransactionsService"]
 _MOST_RUNS = 1_000
 #: Seconds after which an idle attempt is rolled back, and between two checks.
 _SILENCE, _LOOK = 60.0, 5.0
-#: Seconds for `Run.afterwards`, unless the client gives a deadline.
+#: Seconds for the work that follows a commit (`Run.afterwards`), unless the client gives a deadline.
 _AFTERWARDS = 30.0
 
 
 class _Client:
-    """A connected client. runs: its attempts, by number. may_leave: done once the node stops coordinating."""
+    """A connected client whose transactions this node coordinates.
+
+    Attributes:
+        name: the random number by which the client identifies itself in its requests.
+        runs: the client's open attempts, by their numbers.
+        may_leave: done once the node stops coordinating for this client.
+    """
 
     def __init__(self, name: int) -> None:
         self.name = name
@@ -67,18 +73,21 @@ class _Client:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
 
     def forbid(self, number: int) -> None:
-        """Let no attempt of this number begin, because the client has ended it."""
+        """Refuse a later beginning of this attempt: the client's request to end it has arrived first."""
         self._undone[number] = None
         if len(self._undone) > _MOST_RUNS:
             del self._undone[next(iter(self._undone))]
 
     def keep(self, number: int, timeout: float | None) -> None:
-        """Keep an attempt alive while a call of this length runs, and a while longer."""
+        """Delay the expiry of an attempt until a while after a call with this timeout would end."""
         end = asyncio.get_running_loop().time() + min(timeout or 0.0, ANSWERS_KEPT) + _SILENCE
         self._ends[number] = max(end, self._ends.get(number, 0.0))
 
     def silent(self) -> list[int]:
-        """Return the attempts to roll back: their actors are locked, and the client may have forgotten them."""
+        """Return the numbers of the attempts that have been idle too long, and must be rolled back.
+
+        Their actors are locked, and the client may have forgotten them.
+        """
         now = asyncio.get_running_loop().time()
         self._ends = {number: end for number, end in self._ends.items() if number in self.runs}
         return [number for number, end in self._ends.items() if end < now]
@@ -90,7 +99,10 @@ class _Client:
 
 
 class _TellingAborts(AbstractContextManager[object, None]):
-    """Lets the caller know that an abort has changed nothing: by its status alone, it may have taken effect."""
+    """Adds metadata to a `TransactionAborted` which tells the caller that nothing has changed.
+
+    From the gRPC status alone, the caller would conclude that the request may have taken effect.
+    """
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         if isinstance(error, TransactionAborted):
@@ -98,7 +110,13 @@ class _TellingAborts(AbstractContextManager[object, None]):
 
 
 class TransactionsService(ClosingService, lite.TransactionsBase):
-    """Dispatches client requests to the node's transactions."""
+    """Dispatches client requests to the node's transactions.
+
+    Args:
+        allow: raises AuthenticationError if the caller may not call a method of an actor type.
+        locate: returns the id and URL by which clients reach another node or shard, or None.
+        caller: returns the name and rights of the current caller; see `Ids`. None makes all callers anonymous.
+    """
 
     def __init__(
         self,
@@ -108,11 +126,6 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         *,
         caller: Callable[[], tuple[str, str]] | None = None,
     ) -> None:
-        """allow: raises AuthenticationError if the caller may not call a method of an actor type.
-
-        locate: returns the id and URL by which clients reach another node or shard, or None.
-        caller: returns who makes the current call; see `Ids`. None: callers are anonymous.
-        """
         self._locate = locate
         self._transactions = transactions
         self._allow = allow
@@ -121,7 +134,10 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         self._is_draining = False
 
     def drain(self) -> None:
-        """Begin no new transactions, because the node shuts down. Clients learn it when their last one has ended."""
+        """Refuse new transactions, because the node shuts down.
+
+        Each client is told so once its last open transaction has ended.
+        """
         self._is_draining = True
         for client in self._clients.values():
             self._let_go(client)
@@ -207,7 +223,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         return run
 
     async def invoke(self, transacted_call: lite.TransactedCall) -> lite.TransactedResult:
-        """Call an actor within an attempt of a client, or within one that an actor of another node belongs to."""
+        """Call an actor within a transaction that this node coordinates, for a client or an actor on another node."""
         deadline = current_deadline()
         timeout = None if deadline is None else deadline.remaining()
         origin = ""  # stays empty for a client, which must get no traceback

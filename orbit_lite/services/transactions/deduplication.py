@@ -27,7 +27,13 @@ MAX_ABANDONED = 1_000
 
 
 class DeduplicationWindow:
-    """size: the number of answers to keep. age: how long to keep them, in seconds. clock: monotonic seconds."""
+    """Remembers the outcomes of recent messages, so that a repeated message is not handled twice.
+
+    Args:
+        size: the number of answers to keep.
+        age: seconds for which an answer is kept.
+        clock: returns monotonic seconds.
+    """
 
     def __init__(self, *, size: int, age: float, clock: Callable[[], float]) -> None:
         self._size = size

@@ -115,7 +115,10 @@ class TransactionPeerService(lite.TransactionPeerBase):
 
 
 def _check_reader(call: lite.TransactedCall, answers: Sequence[object]) -> None:
-    """End a transaction for good if the node that called would drop a part of what it holds here."""
+    """Abort a transaction, without a retry, if the calling node's release would drop a part of its changes.
+
+    Such a release does not know changes of collections and indexes.
+    """
     for held in () if call.reads_rows else answers:
         if isinstance(held, Held) and (change := held.change) is not None and (change.spaces or change.index_keys):
             raise TransactionAborted(
@@ -141,9 +144,10 @@ def _held_outside(held: Held) -> HeldOutside:
 
 
 class TransactionPeers:
-    """Calls the coordinators and participants on other nodes. Implements OtherCoordinators.
+    """Calls the coordinators and participants of transactions on other nodes. Implements `OtherCoordinators`.
 
-    is_outside: returns whether a node is known not to belong to this cluster.
+    Args:
+        is_outside: returns whether a node is known not to belong to this cluster.
     """
 
     def __init__(
@@ -167,7 +171,7 @@ class TransactionPeers:
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
-        """See OtherCoordinators."""
+        """Call an actor on another node as part of a transaction, and return the result."""
         is_outside = self._is_outside(node_id)
         stub = lite.TransactionPeerStub(await self._channel(node_id))
         try:
@@ -189,7 +193,7 @@ class TransactionPeers:
         return result
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
-        """See OtherCoordinators."""
+        """Make an actor call through the node that coordinates the request's transaction, and return the result."""
         if request.transaction is None:
             raise InternalError("a call without a transaction")
         stub = await self._coordinator(request.transaction)
@@ -201,13 +205,13 @@ class TransactionPeers:
         return TransactedResultConverter.from_proto(reply)
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
-        """See OtherCoordinators."""
+        """Tell an attempt's coordinator that a nested transaction begins or, with a `result`, that it ends."""
         context = TransactionContextConverter.to_proto(attempt)
         request = build(lite.NestRequest, transaction=context, id=transaction, result=result or "")
         return await ask_to_nest(await self._coordinator(attempt), request)
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """See OtherCoordinators."""
+        """Ask an attempt's coordinator for the attempt's state. See `OtherCoordinators` for `wound` and for None."""
         stub = await self._peer(attempt.coordinator)
         context = TransactionContextConverter.to_proto(attempt)
         reply = await stub.ask(build(lite.AskRequest, transaction=context, wound=wound), timeout=_PATIENCE)
@@ -215,11 +219,11 @@ class TransactionPeers:
         return State(state) if state else None
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        """See OtherCoordinators."""
+        """Continue a deadlock search at a call on another node. Return the cycle of waiting calls, or None."""
         return await self._follow(node_id, build(lite.FollowRequest, call_id=call_id), trail)
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """See OtherCoordinators."""
+        """Continue a deadlock search at a transaction's coordinator. Return the cycle of waiting calls, or None."""
         context = TransactionContextConverter.to_proto(transaction)
         return await self._follow(transaction.coordinator, build(lite.FollowRequest, transaction=context), trail)
 
@@ -229,13 +233,13 @@ class TransactionPeers:
         return optional(fields(reply), "circle", TrailConverter.from_proto)
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        """See OtherCoordinators."""
+        """Release an attempt's locks on the actors of the node `home`. Return whether the attempt had any there."""
         stub = await self._peer(home)
         reply = await stub.release(TransactionContextConverter.to_proto(attempt), timeout=_PATIENCE)
         return flag(fields(reply), "was_held")
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """See OtherCoordinators."""
+        """Have the node `home` apply an attempt's committed changes to its actors."""
         protos = [change_to_proto(change, actor_to_text(change.actor)) for change in changes]
         request = build(lite.FinishRequest, transaction=TransactionContextConverter.to_proto(attempt), changes=protos)
         await (await self._peer(home)).finish(request, timeout=_PATIENCE)

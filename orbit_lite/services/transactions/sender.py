@@ -56,7 +56,12 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Delivery:
-    """The outcome of a broadcast for one target. error None: accepted. node None: not resolved."""
+    """The outcome of a broadcast for one target.
+
+    Attributes:
+        node: the target's node, or None if no node was found.
+        error: why the delivery failed, or None if the target accepted the message.
+    """
 
     target: AddressableReference
     node: NodeId | None
@@ -321,10 +326,13 @@ def _attribute(
 
 
 def _reasons(names: Mapping[str, int], lines: Sequence[str]) -> dict[str, list[str]]:
-    """Return the reasons for each name from lines such as `name: reason`. names: each with its largest number of lines.
+    """Assign error lines of the form `name: reason` to their names, and return the reasons of each name.
 
-    One key may begin with another, so several names may fit a line. The line belongs to the longest that still lacks
-    lines.
+    One key may begin with another, so several names may fit a line. The line then belongs to the longest name that
+    still lacks lines.
+
+    Args:
+        names: the most lines that each name can have.
     """
     longest = max(map(len, names), default=0)
     reasons: dict[str, list[str]] = {name: [] for name in names}

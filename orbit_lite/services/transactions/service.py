@@ -79,14 +79,15 @@ MAX_TARGETS = 10_000
 
 
 class OrbitTransactionService(TransactionServiceBase):
-    """Serves all four methods for the handlers registered with it.
+    """Receives two-phase commit messages, and dispatches them to the registered handlers.
 
     Args:
-        node_id: our id.
+        node_id: this node's id.
         key_kinds: returns the kind of an actor type's keys, which the messages lack. By default, or if it returns None,
             a key has the kind that an orbit-lite sender names. From other senders it is a string.
         admit: raises AuthenticationError if the caller may not send a message as that sender.
-        window_age: seconds.
+        window_size: the number of answers that are remembered for repeated messages.
+        window_age: seconds for which an answer is remembered.
     """
 
     def __init__(
@@ -115,9 +116,11 @@ class OrbitTransactionService(TransactionServiceBase):
         self._handlers[addressable_type] = handler
 
     def set_default_handler(self, handler: TransactionHandler | None, *, remembers: bool = False) -> None:
-        """Dispatch messages for all other types to `handler`; None: refuse them.
+        """Dispatch messages for all unregistered actor types to `handler`. None refuses such messages.
 
-        remembers: the handler recognises repeated messages itself. It gets all but those that it is still handling.
+        Args:
+            remembers: whether the handler recognises repeated messages itself. It then gets every repeat, except of a
+                message that it is still handling.
         """
         self._default = handler
         self._default_remembers = remembers
@@ -239,7 +242,7 @@ class OrbitTransactionService(TransactionServiceBase):
 
 
 async def for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[_Result]], at_once: int) -> list[_Result]:
-    """Run `work` for so many items at a time. Return the results in the order of the items."""
+    """Run `work` on each item, `at_once` items at a time. Return the results in the order of the items."""
     places = asyncio.Semaphore(at_once)
 
     async def one(item: _Item) -> _Result:
