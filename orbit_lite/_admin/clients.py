@@ -1,4 +1,4 @@
-"""The operator's side of a node's services."""
+"""Helpers with which an operator's command connects to a node and calls its administrative services."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _T = TypeVar("_T")
 
 
 class Clients:
-    """The clients of one node's services, on one channel."""
+    """The gRPC clients for one node's administrative services, which share one channel."""
 
     def __init__(self, channel: Channel) -> None:
         self.channel = channel
@@ -28,13 +28,13 @@ class Clients:
 
 
 async def ask(node: Remote, question: Callable[[Clients], Awaitable[_T]]) -> _T:
-    """Connect to a node, and return its answer. Raises OrbitError."""
+    """Connect to a node, call `question` with the node's clients, and return its result. Raises OrbitError."""
     async with node.connect() as channel:
         return await question(Clients(channel))
 
 
 async def ask_leader(node: Remote, question: Callable[[Clients], Awaitable[_T]]) -> _T:
-    """Ask the leader of a node's cluster, or the node itself if nobody leads."""
+    """Call `question` with the clients of the cluster's leader, or with those of `node` if there is no leader."""
     async with node.connect() as channel:
         report = await RaftAdminClient(channel).status()
         if report.leader in (None, report.node_id):
@@ -44,6 +44,6 @@ async def ask_leader(node: Remote, question: Callable[[Clients], Awaitable[_T]])
 
 
 async def members_of(node: Remote) -> list[tuple[NodeView, Remote]]:
-    """Return the members that a node knows, each with the way to ask it."""
+    """Return the cluster members that a node knows, each with a `Remote` that connects to that member."""
     views = await ask(node, lambda its: its.admin.nodes())
     return [(view, node if view.is_self else node.at(view.node.url)) for view in views]

@@ -1,4 +1,7 @@
-"""The node as this package sees it. `OrbitNode` assembles the package, which therefore cannot import it."""
+"""Protocols for the members of `OrbitNode` that this package uses.
+
+`OrbitNode` imports this package, so this package cannot import `OrbitNode`.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,7 @@ from orbit_lite.telemetry import Sample
 
 
 class Settings(Protocol):
-    """Fields of `NodeConfig`."""
+    """The fields of `NodeConfig` that this package reads."""
 
     @property
     def cluster_id(self) -> str: ...
@@ -58,7 +61,7 @@ class Settings(Protocol):
 
 
 class Node(Protocol):
-    """Members of `OrbitNode`."""
+    """The attributes and methods of `OrbitNode` that this package uses."""
 
     node_id: NodeId
     started_at: float

@@ -1,7 +1,7 @@
 """`orbit.lite.Rebalancing`: moves actors to nodes that have joined.
 
-There is no coordinator. `Placement` gives each actor the same preferred node wherever it is asked, so each node finds
-its own actors that belong elsewhere, and releases them like idle ones. Their next call places them again. So the
+There is no coordinator. `Placement` gives an actor the same preferred node on every node. So each node finds its own
+actors that belong elsewhere, and deactivates them as if they were idle. Their next call places them again. The
 directory's epochs rule out a double activation, and a crash in the middle leaves nothing to repair.
 """
 
@@ -42,7 +42,7 @@ _BATCH = 200
 
 
 class Rebalancer:
-    """Rebalances one node: slowly after each membership change, and when an operator asks."""
+    """Moves this node's actors to their preferred nodes: slowly after each membership change, and on request."""
 
     def __init__(self, actors: ActorSystem, directory: Directory, config: Settings) -> None:
         self._actors = actors
@@ -61,10 +61,12 @@ class Rebalancer:
     async def rebalance(
         self, rate: float, include: Collection[str] = (), *, settling: float = 0.0
     ) -> AsyncGenerator[Progress, None]:
-        """Yield the plan, then move `rate` actors a second and yield the progress. Raises LeaseExpired.
+        """Move the actors that belong on other nodes. Yield the plan first, and then the progress. Raises LeaseExpired.
 
-        rate: 0 = only plan. include: types that move although they are not movable. settling: seconds for which an
-        actor's new node must have been active.
+        Args:
+            rate: how many actors move each second. 0 only makes the plan.
+            include: actor types that move although they are not movable.
+            settling: the seconds for which an actor's new node must have been active.
         """
         self._check_lease()
         leaving, progress = await self._plan(include, settling)
@@ -106,7 +108,7 @@ class Rebalancer:
         return leaving, Progress(active, planned, kept)
 
     def _target(self, actor: AddressableReference, settling: float) -> NodeId | None:
-        """Return the other node where the actor belongs, or None."""
+        """Return the node to which an actor should move, or None if it should stay here."""
         here, hosts = self._actors.node_id, self._directory.hosts_of(actor.addressable_type)
         target = self._placement.place(actor, hosts)
         if target is None or target == here:
@@ -149,10 +151,13 @@ class Rebalancer:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """One node's rebalancing progress.
+    """The progress of rebalancing on one node.
 
-    active: its actors before. planned: how many are to move, by their new node. kept: how many belong elsewhere and are
-    not movable, by type. moved: how many have left.
+    Attributes:
+        active: how many actors the node had before.
+        planned: how many actors are to move, by their new node.
+        kept: how many actors belong elsewhere but are not movable, by type.
+        moved: how many actors have left.
     """
 
     active: int = 0
@@ -162,11 +167,16 @@ class Progress:
 
 
 class _ProgressConverter(Converter[Progress, lite.RebalanceProgress]):
-    """Each answer to Rebalance."""
+    """Converts `Progress` to and from the replies of the gRPC method Rebalance."""
 
 
 class RebalancingService(ClosingService, lite.RebalancingBase):
-    """rebalance: `Rebalancer.rebalance`. allow_remote: let other machines move actors that then lose their state."""
+    """Implements the gRPC service `orbit.lite.Rebalancing` on one node.
+
+    Args:
+        rebalance: the node's `Rebalancer.rebalance`.
+        allow_remote: let callers on other machines move actors that are not movable, and so lose their state.
+    """
 
     def __init__(
         self, rebalance: Callable[[float, Collection[str]], AsyncGenerator[Progress, None]], *, allow_remote: bool
@@ -185,7 +195,7 @@ class RebalancingService(ClosingService, lite.RebalancingBase):
 
 
 async def request_rebalance(channel: Any, rate: int, include: Collection[str] = ()) -> AsyncGenerator[Progress, None]:
-    """Have one node move `rate` actors a second, and yield its progress. 0 = only plan. Raises OrbitError."""
+    """Ask one node to move `rate` actors a second, and yield its progress. Rate 0 only plans. Raises OrbitError."""
     replies: Any = lite.RebalancingStub(channel).rebalance(lite.RebalanceRequest(rate, list(include)))
     async with aclosing(replies):
         async for reply in replies:

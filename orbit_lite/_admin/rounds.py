@@ -1,4 +1,4 @@
-"""Operators' commands that go round the members of a cluster. All raise OrbitError if the first node fails."""
+"""Operators' commands that call several members of a cluster. All raise OrbitError if the first node fails."""
 
 from __future__ import annotations
 
@@ -20,14 +20,18 @@ from orbit_lite.services import RaftAdminClient, RaftReport
 from orbit_lite.services._remote import Remote
 from orbit_lite.telemetry.recorder import Event
 
-#: Nodes that move actors at the same time. All of them may send theirs to one new node.
+#: Nodes that move actors at the same time. All of them may send their actors to the same new node.
 _NODES_AT_ONCE = 8
 #: Seconds in which a voter must answer.
 _PATIENCE = 3.0
 
 
 async def events_of_all(node: Remote) -> tuple[dict[str, Sequence[Event]], dict[str, str]]:
-    """Return the events of all members, and those that do not answer."""
+    """Fetch the recent events of all members.
+
+    Returns:
+        The events by node id, and the error by node id for the members that do not answer.
+    """
     recordings: dict[str, Sequence[Event]] = {}
     silent: dict[str, str] = {}
 
@@ -44,7 +48,14 @@ async def events_of_all(node: Remote) -> tuple[dict[str, Sequence[Event]], dict[
 async def erase_all(
     node: Remote, timeout: float, announce: Callable[[NodeId], None]
 ) -> tuple[int, int, dict[str, str]]:
-    """Let each member take a snapshot. Return the index and size of the node's, and why members keep deleted data."""
+    """Ask each member to take a Raft snapshot, which erases deleted data from its disk.
+
+    Args:
+        announce: is called before each other member is asked.
+
+    Returns:
+        The log index and the size of `node`'s snapshot, and by node id why a member still keeps deleted data.
+    """
 
     async def erase(its: Clients) -> tuple[RaftReport, tuple[int, int, str]]:
         # Erasing has a long timeout, so first check with the short one that the member answers.
@@ -66,7 +77,11 @@ async def erase_all(
 async def ask_signer(
     node: Remote, question: Callable[[Clients], Awaitable[ClusterFile | tuple[str, ...]]]
 ) -> ClusterFile:
-    """Return credentials from the node, or from another one if this one cannot sign."""
+    """Request credentials from a node. If it cannot sign certificates, ask the nodes that it names instead.
+
+    Args:
+        question: returns the credentials, or else the URLs of other nodes to ask.
+    """
     if isinstance(found := await ask(node, question), ClusterFile):
         return found
     for url in found:
@@ -79,7 +94,16 @@ async def ask_signer(
 async def rebalance_all(
     hosts: Mapping[str, Remote], rate: int, include: Sequence[str], tell: Callable[[str], None]
 ) -> tuple[dict[str, Progress], dict[str, str]]:
-    """Return each node's progress, and why nodes failed."""
+    """Rebalance the actors of all `hosts`.
+
+    Args:
+        rate: how many actors each node moves in a second. 0 only plans.
+        include: actor types that move although they are not movable.
+        tell: is called with a line of progress.
+
+    Returns:
+        The progress by node name, and the error by node name for the nodes that failed.
+    """
     nodes: dict[str, Progress] = {}
     failed: dict[str, str] = {}
     turns = asyncio.Semaphore(_NODES_AT_ONCE)
@@ -104,10 +128,10 @@ async def rebalance_all(
 
 
 async def keep_majority(node: Remote, *, removed: NodeId | None = None) -> None:
-    """Raise ChangeRefused if the cluster cannot spare the node, or else the one that is to be removed.
+    """Raise ChangeRefused if the cluster needs a voter for its majority: the voter `removed`, or else `node` itself.
 
-    This is the leader's check of a removal, made before the request. So it also protects the nodes of earlier releases,
-    and knows which voters are drained.
+    The leader makes the same check for a removal. Checking before the request also protects the nodes of earlier
+    releases, and takes drained voters into account.
     """
     try:
         report = await ask(node, lambda its: its.raft.status())
@@ -134,7 +158,7 @@ async def keep_majority(node: Remote, *, removed: NodeId | None = None) -> None:
 
 
 async def _state(node_id: NodeId, voter: Remote) -> str | None:
-    """Return why a voter does not count, or an empty text. None: it does not answer this machine."""
+    """Return why a voter does not count towards the majority, "" if it counts, or None if it is unreachable."""
     try:
         async with voter.connect() as channel:
             report = await RaftAdminClient(channel).status()
@@ -149,7 +173,7 @@ async def _state(node_id: NodeId, voter: Remote) -> str | None:
 
 
 async def _reached_by(node: Remote) -> set[str]:
-    """Return the members that answer a node. This machine may reach only that one, for example through a tunnel."""
+    """Return the ids of the members that `node` can reach. This machine may reach only `node`, as through a tunnel."""
     try:
         contacts = (await ask(node, lambda its: its.diagnosis.examine())).contacts
     except OrbitError:

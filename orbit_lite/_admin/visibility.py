@@ -47,7 +47,7 @@ _ERROR = "error: "
 
 
 class Visibility:
-    """What one node shows. Implements `Subject`."""
+    """Runs one node's admin port, records its recent activity, and answers the port's requests as its `Subject`."""
 
     def __init__(
         self,
@@ -74,7 +74,7 @@ class Visibility:
         self.warnings = node._warnings
         self._port_number = 0
         self._server: AdminPort | None = None
-        #: It starts early and closes late, so that probes see both.
+        #: The port opens early and closes late, so that probes see the node start and stop.
         self.port = Part("admin port", start=self._open, close=self._close)
         #: It records history once the node has joined its cluster.
         self.past = Part(
@@ -112,13 +112,13 @@ class Visibility:
 
     @property
     def names(self) -> frozenset[str]:
-        """See `Subject`: the names from the configuration, and the one by which other nodes call this one."""
+        """The host names by which browsers may call the port: the configured names and the node's advertised host."""
         config, url = self._node.config, self._node.info.url
         advertised = Endpoint.parse(url).host if url else None
         return frozenset(name.lower() for name in (*config.http_hosts, config.http_bind, advertised) if name)
 
     def about(self) -> Mapping[str, str]:
-        """See `Subject`."""
+        """Return the versions of orbit-lite and Python, and the names of the node and its cluster."""
         return {
             "version": orbit_lite.__version__,
             "python": f"{platform.python_implementation()} {platform.python_version()}",
@@ -127,14 +127,17 @@ class Visibility:
         }
 
     async def act(self, token: str, request: Mapping[str, str]) -> str:
-        """See `Subject`."""
+        """Check an operator's token, carry out the request, and describe the outcome. Raises OrbitError."""
         operator = self._node.protection._operator(token)
         if request.get("do") in RUN_ACTIONS:
             return await self._run_pages.change(operator, request)
         return await perform(self._node, self._records, operator.name, request)
 
     async def show_runs(self, token: str, request: Mapping[str, str]) -> str:
-        """Return runs as JSON to a local caller. With certificates, only to an operator. Raises OrbitError."""
+        """Answer the admin page's request for runs, as JSON. Raises OrbitError.
+
+        If the node has certificates, `token` must be an operator's token.
+        """
         takes_tokens = self._node.protection.guard is not None
         if takes_tokens:
             self._node.protection.operator(token)
@@ -146,7 +149,7 @@ class Visibility:
         return json.dumps(await self._browsing.serve(operator, request))
 
     async def watch(self) -> AsyncIterator[bytes]:
-        """See `Subject`."""
+        """Yield each new state of the cluster as JSON, until the node stops."""
         number = 0
         while True:
             try:
@@ -158,7 +161,7 @@ class Visibility:
     # ------------------------------------------------------------ for the admin service
 
     def activity(self, after: int) -> NodeActivity:
-        """Return what this node did since this second of Unix time."""
+        """Return this node's current state, and its activity since the Unix time `after`, in seconds."""
         node, activity, credentials = self._node, self.recent.activity, self._node.protection.credentials
         errors = [event for event in self._recorder.events if event.at > after and event.text.startswith(_ERROR)]
         return NodeActivity(

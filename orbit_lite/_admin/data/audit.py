@@ -1,7 +1,7 @@
-"""The audit records: which operator has changed which actors.
+"""Audit records, which show which operator has changed which actors.
 
-Each command has one, as the state of an actor that no class hosts. It is part of each commit of the command, so it
-counts exactly what has changed, on every store, and backups have it.
+Each command has one record, saved as the state of an actor that no class hosts. Every commit of the command also
+updates the record. So the record counts exactly the actors that have changed, on every store, and backups include it.
 """
 
 from __future__ import annotations
@@ -15,16 +15,20 @@ from orbit_lite.model.json import parse_json, write_json
 from orbit_lite.rpc import current_call
 from orbit_proto.orbit import lite
 
-#: The type of these actors.
+#: The type of the actors that store audit records.
 AUDIT: Final = "$audit"
-#: Actors that a record names, and the characters of its texts.
+#: The most actors that a record names, and the most characters in each of its texts.
 MOST_NAMED: Final = 20
 _LONGEST: Final = 1_000
 _FIELDS: Final = ("at_ms", "operator", "action", "count", "actors", "is_complete")
 
 
 def operator_of_call(user: str = "") -> str:
-    """Return who makes the current call. user: the name that a caller without a certificate has given."""
+    """Return the name of the operator who makes the current gRPC call, for an audit record.
+
+    Args:
+        user: the name that the caller claims to have. It is used only if the caller has no certificate.
+    """
     call = current_call()
     if call is not None and call.identity is not None:
         return call.identity.name
@@ -32,22 +36,26 @@ def operator_of_call(user: str = "") -> str:
 
 
 def new_audit_record(operator: str, action: str, now_ms: int) -> lite.AuditRecord:
-    """Return the record of a command that begins. Ids sort by time."""
+    """Return a new audit record for a command that is starting. The ids of records sort by time."""
     return lite.AuditRecord(f"{now_ms:015}-{secrets.token_hex(4)}", now_ms, operator[:_LONGEST], action[:_LONGEST])
 
 
 def audit_actor(id: str) -> AddressableReference:
-    """Return the actor that has a record."""
+    """Return the reference of the actor that stores the audit record with this id."""
     return AddressableReference(AUDIT, StringKey(id))
 
 
 def audit_state(record: lite.AuditRecord) -> bytes:
-    """Return a record as it is stored. Readers ignore fields that they do not know."""
+    """Encode an audit record as the JSON that is stored. Readers ignore fields that they do not know."""
     return write_json({name: getattr(record, name) for name in _FIELDS}).encode()
 
 
 async def audit_page(records: Records, limit: int, before: str) -> lite.ListAuditResponse:
-    """Return records, the newest first; see ListAuditRequest. Raises OrbitError."""
+    """Return up to `limit` audit records, the newest first. Raises OrbitError.
+
+    Args:
+        before: return only records older than the record with this id. Empty starts at the newest record.
+    """
     question = ScanActors(AUDIT, after=audit_actor(before) if before else None, limit=limit, is_reversed=True)
     [page] = cast("list[ActorPage]", await records.read([question], is_fresh=True))
     stored = [(str(saved.actor.key.value), parse_json(saved.state)) for saved in page.actors]

@@ -1,6 +1,7 @@
-"""Tries actor classes on saved data, before they are deployed. It reads as an activation would, and has no I/O.
+"""Checks before a deploy that the new actor classes can read the saved data.
 
-Open runs are replayed: the workflow's own code runs against its saved steps, and no step runs.
+The check reads each value as an activation would, and does no I/O. It replays open runs: the workflow's own code runs
+against its saved steps, but no step runs.
 """
 
 from __future__ import annotations
@@ -43,12 +44,17 @@ from orbit_lite.errors import InvocationFailed, OrbitError, quote
 from orbit_lite.model import AddressableReference, Change, LaterCall, NodeId
 from orbit_lite.model._rows import SpaceChange
 
-#: No row has this digest, so a check counts as a deploy.
+#: The digest of the program under check. No saved row has it, so the replay treats the code as newly deployed.
 _NEXT_PROGRAM = "check"
 
 
 class Finding(NamedTuple):
-    """subject: the part of the actor. is_warning: the class works with it, but perhaps not as meant."""
+    """A piece of saved data that does not fit the new classes.
+
+    Attributes:
+        subject: the part of the actor that is affected, such as its state, a collection or a run.
+        is_warning: the class works with the data, but perhaps not as intended.
+    """
 
     actor: AddressableReference
     subject: str
@@ -57,13 +63,20 @@ class Finding(NamedTuple):
 
 
 class Check:
-    """Takes the parts of one actor after the other, and tells what does not fit. Raises ConfigurationError.
-
-    `counts` has the numbers of the states, rows, calls and runs.
+    """Checks saved actors against a set of classes, one actor after the other, and reports the data that does not fit.
 
     Args:
-        types: check only these, and the calls to them; empty: all.
-        arguments: what setup functions have given to the constructors of classes. Other classes get stand-ins.
+        classes: the actor classes to check against.
+        types: check only these actor types, and the scheduled calls to them. Empty checks all types.
+        tell: is called with each finding.
+        arguments: the constructor arguments that setup functions have registered, by class. Missing arguments are
+            replaced by placeholders.
+
+    Attributes:
+        counts: how many states, rows, calls and runs have been checked.
+
+    Raises:
+        ConfigurationError: a class cannot be registered.
     """
 
     def __init__(
@@ -92,12 +105,12 @@ class Check:
                 self._incomplete.add(hosted.name)
         self._actor: AddressableReference | None = None
         self._told: set[tuple[str, bool]] = set()  # each subject gets one problem and one warning at most
-        self._runs: dict[bytes, RunRow] = {}  # the actor's open ones, by uid
+        self._runs: dict[bytes, RunRow] = {}  # the actor's open runs, by uid
         self._steps: dict[bytes, list[StepRow]] = {}
-        self._signals: list[Signal] = []  # that no run has taken yet
+        self._signals: list[Signal] = []  # the signals that no run has taken yet
 
     async def add(self, part: Change) -> None:
-        """Check a part of an actor; see ScanSavedResponse. Call `end` after the last one."""
+        """Check the next part of an actor's saved data; see `ScanSavedResponse`. Call `end` after the last part."""
         actor, state = part.actor, part.state
         if actor != self._actor:
             await self.end()
@@ -121,13 +134,13 @@ class Check:
             if part.answers:
                 (call_id, text), (_, note) = part.answers.items()
                 name, stamp = read_method_note(note)
-                # Without a key, only a retry asks again, and a busy actor always has some.
+                # Without an idempotency key, only a retry reads the answer, and a busy actor always has such answers.
                 self._check_result(
                     f"kept answer of `{quote(name)}`", hosted, name, text, stamp, is_warning=not reservation_id(call_id)
                 )
 
     async def end(self) -> None:
-        """Check the open runs of the last actor."""
+        """Finish the current actor: check its open runs and its pending signals."""
         for uid, run in self._runs.items():
             self.counts["runs"] += 1
             token = on_doubt.set(partial(self._doubt, f"run {quote(run.id)!r}"))
@@ -206,7 +219,11 @@ class Check:
         self._try(subject, lambda: form and form.load(parse_result(text), name, stamp=stamp))
 
     def _check_by_stamp(self, subject: str, text: str, stamp: str) -> None:
-        """Only the code that reads a signal or an outcome names its type, so try the class that the stamp names."""
+        """Check a signal or a transaction's outcome against the class that its stamp names.
+
+        The stamp is a saved hint at the value's type. There is no better source: only the code that reads such a
+        value declares its type.
+        """
         own = self._classes.get(cast(AddressableReference, self._actor).addressable_type)
         for cls in own or chain(*self._classes.values()):
             if word_for("", cls.__name__) in stamp.split("-") and word_for("", "dict") not in stamp:
@@ -295,7 +312,7 @@ class Check:
             replay.close()
 
     async def _check_data(self, subject: str, replay: Replay) -> None:
-        """Report the steps with other data in a run that does not pause at once."""
+        """Report the steps whose data the new code changes, in a run that does not pause at once."""
         mismatch, is_reached = await foretell(replay)
         if mismatch is not None:
             when = "when" if is_reached else "if"
@@ -310,14 +327,14 @@ class Check:
 
 
 def _classes_near(hosted: ActorType) -> list[type]:
-    """Return the classes that an actor's methods take, and those of its module."""
+    """Return the record classes that appear in the annotations of an actor's methods or in the actor's module."""
     found = [hint for method in hosted.methods.values() for hint in inspect.get_annotations(method.function).values()]
     found += getattr(sys.modules.get(hosted.cls.__module__), "__dict__", {}).values()
     return [*filter(is_record, found)]
 
 
 def _needed_by(cls: type) -> list[str]:
-    """Return the arguments that a class needs from `register`."""
+    """Return the names of the constructor's required arguments, which the user must pass to `register`."""
     parameters = inspect.signature(cls).parameters.values()
     return [
         one.name
@@ -327,7 +344,7 @@ def _needed_by(cls: type) -> list[str]:
 
 
 def _instance(hosted: ActorType, actor: AddressableReference) -> Any:
-    """Return an instance that a workflow's own code can use: it names steps, and never runs one."""
+    """Return an actor instance with a dummy context. It suffices to replay a workflow, which runs no step."""
     instance = hosted.make()
     context = instance.context = ActorContext(actor, NodeId("check"), cast(Any, SimpleNamespace()), lambda: None)
     context.recorder = cast(Any, SimpleNamespace(host=SimpleNamespace(instance=instance)))

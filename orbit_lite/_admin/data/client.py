@@ -1,4 +1,4 @@
-"""The operator's side of `orbit.lite.Data` and `Repair`. All functions raise OrbitError."""
+"""Client functions for the gRPC services `orbit.lite.Data` and `Repair`. All functions raise OrbitError."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _PIECE = 1 << 18
 
 @asynccontextmanager
 async def _connect(node: Remote) -> AsyncIterator[Channel]:
-    """Open a channel to a node that must have these services."""
+    """Open a channel to a node. Raises ConfigurationError if the node's release lacks a method that the block calls."""
     try:
         async with node.connect() as channel:
             yield channel
@@ -47,7 +47,7 @@ async def _connect(node: Remote) -> AsyncIterator[Channel]:
 async def download(
     node: Remote, types: Sequence[str], actors: list[str], take: Callable[[lite.ExportChunk], None]
 ) -> None:
-    """Give each chunk of an export to `take`."""
+    """Export actors from a node, and call `take` with each chunk. Without `types` and `actors`, export all actors."""
     async with _connect(node) as channel:
         chunks: Any = lite.DataStub(channel).export(lite.ExportRequest(list(types), actors), timeout=_LONGEST)
         async with aclosing(chunks):
@@ -56,7 +56,7 @@ async def download(
 
 
 def absent_in(chunk: lite.ExportChunk) -> list[AddressableReference]:
-    """Return the actors that were named for an export, and have nothing saved."""
+    """Return the actors in an export's chunk that were requested by name, but have no saved data."""
     parts = [read_line(line) for line in chunk.data.split(b"\n") if line.endswith(b',"state":null}')]
     return [part.actor for part in parts if not isinstance(part, str)]
 
@@ -68,7 +68,14 @@ async def upload(
     tell: Callable[[lite.ImportProgress], None],
     on_left: Callable[[], None],
 ) -> lite.ImportProgress:
-    """Import a file, and close it. on_left: called if the call ends early, and the node may go on by itself."""
+    """Send an export file to a node for import, close the file, and return the final progress.
+
+    Args:
+        options: the first request, which has the import's flags.
+        tell: is called with each progress report.
+        on_left: is called if the call ends early after the whole file was sent. The node may then finish the import
+            by itself.
+    """
     with suppress(OSError, KeyError):  # a container's user may have no name
         options.user = getpass.getuser()
     last, unreadable, is_sent = lite.ImportProgress(), list[OrbitError](), False
@@ -102,7 +109,10 @@ async def upload(
 
 
 class _Reader:
-    """Reads a file on threads for which the command's end does not wait, unlike for those of `asyncio.to_thread`."""
+    """Reads a file in pieces on daemon threads, so that a blocked read cannot keep the command from exiting.
+
+    The process would wait for the threads of `asyncio.to_thread`.
+    """
 
     def __init__(self, source: IO[bytes]) -> None:
         self._source = source
@@ -116,13 +126,16 @@ class _Reader:
         return bytes(piece)
 
     def next_piece(self) -> Future[bytes | None]:
-        """Begin to read the next piece; None is the end. Call this only when the last one is done."""
+        """Start reading the next piece, and return its future, whose result is None at the end of the file.
+
+        Call this only when the previous future is done.
+        """
         piece = self._last = Future[bytes | None]()
 
         def read() -> None:
             try:
                 piece.set_result(next(self._pieces, None))
-            except Exception as error:  # noqa: BLE001  # who awaits the piece raises it
+            except Exception as error:  # noqa: BLE001  # the task that awaits the piece raises it
                 piece.set_exception(error)
 
         piece.set_running_or_notify_cancel()
@@ -130,7 +143,7 @@ class _Reader:
         return piece
 
     def close(self) -> None:
-        """Close the file once no thread reads it: that one could read the next file that gets the descriptor."""
+        """Close the file once no thread reads it. That thread could read the next file with this descriptor."""
         if self._last is None:
             self._source.close()
         else:
@@ -159,7 +172,7 @@ async def repair(
     request: lite.DeleteActorsRequest | lite.RenameTypeRequest,
     tell: Callable[[lite.RepairProgress], None],
 ) -> None:
-    """Delete actors, or rename a type."""
+    """Ask a node to delete actors or to rename a type, and call `tell` with each progress report."""
     async with _connect(node) as channel:
         stub = lite.RepairStub(channel)
         call: Any = stub.delete_actors if isinstance(request, lite.DeleteActorsRequest) else stub.rename_type
@@ -168,7 +181,10 @@ async def repair(
 
 
 async def check_saved(node: Remote, check: Check, progress: Callable[[str], None]) -> None:
-    """Give all saved data to a check: actors of any type may have calls to the types that it checks."""
+    """Read all saved data from a node, and feed it to `check`.
+
+    This reads all types, because actors of any type may have scheduled calls to the types under check.
+    """
     async with aclosing(_saved(node, (), progress, answers=True)) as parts:
         async for part in parts:
             await check.add(part)
@@ -178,7 +194,11 @@ async def check_saved(node: Remote, check: Check, progress: Callable[[str], None
 async def largest_actors(
     node: Remote, types: Sequence[str], limit: int, progress: Callable[[str], None]
 ) -> tuple[list[tuple[AddressableReference, Counter[str]]], Counter[str]]:
-    """Return the actors with the most bytes, each with its sizes, and the number and bytes of all actors."""
+    """Find the `limit` actors with the most saved bytes.
+
+    Returns:
+        Those actors, the largest first, each with a counter of its sizes; and the count and bytes of all actors.
+    """
     top: list[tuple[int, int, AddressableReference, Counter[str]]] = []  # a heap
     total = Counter[str]()
     async for actor, sizes in _sizes(_saved(node, types, progress)):
@@ -191,7 +211,7 @@ async def largest_actors(
 async def _saved(
     node: Remote, types: Sequence[str], progress: Callable[[str], None], *, answers: bool = False
 ) -> AsyncGenerator[Change]:
-    """Yield the saved data of these types, or of all."""
+    """Yield the saved data of these actor types from a node, part by part. Empty `types` means all types."""
     read, request = 0, lite.ScanSavedRequest(list(types), answers)
     async with _connect(node) as channel:
         async for page in lite.RepairStub(channel).scan_saved(request, timeout=_LONGEST):

@@ -1,7 +1,7 @@
-"""The one way in which operators change saved data.
+"""Lets operators change saved data safely while the cluster runs. All their commands use this module.
 
-An edit claims its actors as an activation does, and commits through the same journal. So it needs nothing of a store,
-and no earlier activation can commit afterwards. `Fences` ends those activations.
+An edit claims its actors as an activation does, and commits through the same journal. So it needs no special support
+from a store, and no earlier activation can commit afterwards. `Fences` ends those activations.
 """
 
 from __future__ import annotations
@@ -36,23 +36,26 @@ from orbit_proto.orbit import lite
 
 _log = logging.getLogger("orbit_lite.node")
 
-#: Seconds before each new attempt at a commit that an activation or an unfinished index has refused.
+#: Seconds before each retry of a commit that was refused because of an activation or an unfinished index.
 _PAUSES: Final = (0.0, 0.05, 0.1, 0.25, 0.5, 1.0, 2.0, 4.0, 8.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """What an operator does to one actor.
+    """An operator's change to one actor.
 
     Attributes:
-        state: as it is stored. None deletes the state and all rows.
-        spaces, later, cancelled: as in `Change`.
-        is_whole: first drop all rows and scheduled calls.
-        read: the version that the record must have, 0 for none. None: any.
-        least_version: the new version is at least this one. The names of scheduled calls derive from versions, so an
-            actor that comes from elsewhere with its calls must not count from 1 again.
-        index_keys: None: `Editor.index_keys` computes them, and so refuses a state that does not load.
-        is_restore: it may undo calls, so their kept answers confirm nothing any more.
+        state: the new state, in its stored form. None deletes the state and all rows.
+        spaces: the changes to the actor's rows, by the name of their space.
+        later: the scheduled calls to add.
+        cancelled: the names of the scheduled calls to drop.
+        is_whole: first drop all of the actor's rows and scheduled calls.
+        read: the version that the actor's record must have; 0 means that there must be no record. None accepts any.
+        least_version: the lowest new version. The names of scheduled calls derive from versions, so an actor that
+            comes from elsewhere with its calls must not count from 1 again.
+        index_keys: the state's index keys. With None, `Editor.index_keys` computes them, and so refuses a state that
+            does not load.
+        is_restore: the edit may undo earlier calls, so their saved answers no longer prove that they took effect.
     """
 
     actor: AddressableReference
@@ -72,7 +75,11 @@ _Revise: TypeAlias = Callable[[], Awaitable[Sequence[Edit]]]
 
 @dataclass(slots=True)
 class Session:
-    """One command of an operator. audit: its record, as last committed."""
+    """One command of an operator, which may consist of several commits.
+
+    Attributes:
+        audit: the command's audit record, as last committed.
+    """
 
     editor: Editor
     audit: lite.AuditRecord
@@ -80,17 +87,17 @@ class Session:
     async def commit(
         self, edits: Sequence[Edit], *, counts: bool | int = True, revise: _Revise | None = None
     ) -> list[int]:
-        """Make all edits or none, within the limits of a transaction. Return the new versions.
+        """Commit all edits or none, within the limits of a transaction. Return the actors' new versions.
 
         When it returns, no node serves the old states.
 
         Args:
-            counts: whether the audit record counts these actors, or how many of the first ones.
+            counts: whether the audit record counts these actors. A number counts only that many of the first edits.
             revise: returns the edits to make instead, with the same actors, order and `is_whole`. It runs when nobody
                 else can change these actors, so edits that depend on saved data succeed on busy actors, too.
 
         Raises:
-            CommitRefused: an actor does not have the version `read`; UniqueViolation; IndexNotReady.
+            CommitRefused: an actor does not have the version `read`. Also UniqueViolation and IndexNotReady.
             StateUnknown: the edits may have been made.
             OrbitError: nothing has changed.
         """
@@ -112,12 +119,17 @@ class Session:
 
 
 def _loses_failure_flags(edit: Edit) -> bool:
-    """Return whether an edit may leave a failed or paused run without its mark."""
+    """Return whether an edit may leave a failed or paused run without the failure flag by which listings find it."""
     return RUNS in edit.spaces and lacks_mark(edit.actor, edit.spaces[RUNS].rows.values(), edit.later)
 
 
 class _Found(NamedTuple):
-    """An actor's record after its claim, with the names of its spaces and scheduled calls if the edit drops them."""
+    """An actor's record as it was read after the editor claimed the actor.
+
+    Attributes:
+        spaces: the names of the actor's spaces of rows. It is filled only if the edit drops them.
+        calls: the names of the actor's scheduled calls. It is filled only if the edit drops them.
+    """
 
     epoch: int
     version: int
@@ -127,7 +139,7 @@ class _Found(NamedTuple):
 
 
 class Editor:
-    """Changes saved data for the operators of one node. The caller checks that it is an operator who asks."""
+    """Changes saved data on behalf of operators. The caller must check that the request comes from an operator."""
 
     def __init__(self, node: Node, journal: Journal, store: Store) -> None:
         self.fences = Fences(node, journal)
@@ -138,9 +150,13 @@ class Editor:
 
     @asynccontextmanager
     async def session(self, operator: str, action: str) -> AsyncIterator[Session]:
-        """Begin a command. It gets an audit record with its first commit, and is complete unless the block raises.
+        """Begin an operator's command, and yield the session through which it commits.
 
-        operator: from `operator_of_call`. action: the command as a person would name it, without any state.
+        The first commit saves an audit record. The record counts as complete unless the block raises.
+
+        Args:
+            operator: the result of `operator_of_call`.
+            action: a description of the command for people. It must not contain any actor's state.
         """
         session = Session(self, new_audit_record(operator, action, self.journal.now()))
         try:
@@ -153,16 +169,20 @@ class Editor:
                 _log.warning("operator %s has changed %d actors: %s", quote(operator), count, quote(action, 200))
 
     async def note(self, operator: str, action: str, actor: AddressableReference) -> None:
-        """Save the audit record of something that an operator is about to ask of an actor. Raises OrbitError."""
+        """Save an audit record for a request that an operator is about to send to an actor. Raises OrbitError."""
         audit = new_audit_record(operator, action, self.journal.now())
         await self._try([_audit_edit(replace(audit, count=1, actors=[str(actor)], is_complete=True))], [])
         # An f-string, because the log suppresses repeats of one format string, and every action must be logged.
         _log.warning(f"operator {quote(operator)} asks {quote(str(actor))}: {quote(action, 200)}")
 
     def index_keys(self, actor_type: str, state: bytes) -> list[IndexKey]:
-        """Return a state's keys, by this node's class. Without a class, none: a node that has it fills them in.
+        """Compute the index keys of a saved state with this node's class for the actor type.
 
-        Raises BadState if the state does not load, and ClusterError if a newer class has written it.
+        If this node lacks the class, return no keys. A node that has the class fills them in later.
+
+        Raises:
+            BadState: the state does not load.
+            ClusterError: a newer class has written the state.
         """
         if (indexes := self.registry._catalog.indexes.get(actor_type)) is None:
             return []
@@ -171,11 +191,11 @@ class Editor:
         return [IndexKey(one.index, key, one.is_unique and key != NONE) for one, key in keys]
 
     def hosted_types(self) -> set[str]:
-        """Return the actor types of all members."""
+        """Return the actor types that any member of the cluster hosts."""
         return {name for view in self._node.directory.members() for name in view.node.capabilities.addressable_types}
 
     def wake_filler(self, actor_type: str) -> None:
-        """Have the indexes of a type filled now, if this node has its class."""
+        """Wake the background task that fills the indexes of an actor type, if this node has the type's class."""
         self._node.actors._queries._wake(actor_type)
 
     async def _commit(self, edits: Sequence[Edit], audit: lite.AuditRecord, revise: _Revise | None) -> list[int]:
@@ -206,7 +226,11 @@ class Editor:
         return replace(edit, index_keys=self.index_keys(edit.actor.addressable_type, edit.state))
 
     async def _try(self, edits: Sequence[Edit], epochs: list[int], revise: _Revise | None = None) -> list[int]:
-        """Claim the actors and commit. epochs: gets those of the claims, as far as it is long."""
+        """Make one attempt to claim the actors and commit the edits. Return the new versions.
+
+        Args:
+            epochs: an output list. Its items are replaced by the epochs of the first `len(epochs)` claims.
+        """
         names = [actor_to_text(edit.actor) for edit in edits]
         await self.journal.read([])  # a node that has left consensus, or is shutting down, says so
         claimed = await self.journal._claim_all(names)
@@ -243,7 +267,10 @@ def _look(state: RecordsState, actor: str, edit: Edit) -> _Found:
 
 
 def _change(now: int, edit: Edit, epoch: int, found: _Found) -> Change:
-    """Return the change that makes an edit. Raises OrbitError."""
+    """Convert an edit to the `Change` that the journal commits.
+
+    Raises OrbitError if the actor waits for an outside transaction, or does not have the version `edit.read`.
+    """
     if (prepared := prepared_state(found.state)) is not None:
         raise ClusterError(
             f"nothing has changed: {quote(str(edit.actor))} waits for a transaction from outside the cluster; see "

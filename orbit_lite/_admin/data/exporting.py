@@ -1,4 +1,4 @@
-"""Exports: the saved actors of one moment, from a running node or from a store alone."""
+"""Writes exports: consistent snapshots of the saved actors, taken from a running node or directly from a store."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from orbit_proto.orbit import lite
 
 _T = TypeVar("_T")
 
-#: Bytes after which a chunk or a batch of parts ends, and what an actor counts besides its data.
+#: The bytes after which a chunk or a batch of parts ends, and the overhead that is counted for each part.
 _CHUNK: Final = 1 << 18
 _PER_PART: Final = 250
 TRANSACTION: Final = "the transaction"
@@ -39,7 +39,15 @@ def chunks_of(
     has_stamps: bool = True,
     has_names: bool = True,
 ) -> Generator[lite.ExportChunk, None, None]:
-    """Yield a whole export; see `parts_of`. It blocks. opening: from `Store._snapshot`. Raises OrbitError."""
+    """Yield a whole export in chunks, from its first line to its last. This blocks. Raises OrbitError.
+
+    Args:
+        opening: opens the snapshot to read; the result of `Store._snapshot`.
+        types: the actor types to export. If this and `actors` are empty, all actors are exported.
+        actors: single actors to export, as `actor_to_text` writes them.
+        has_stamps: include the stamps, which hint at the types of saved values.
+        has_names: include the argument names of scheduled calls.
+    """
     count, start = 0, start_line(unix_ms(), is_selection=bool(types or actors))
     for batch in _batches(opening, types, actors):
         count += sum(part.number == 1 for part in batch)
@@ -49,7 +57,7 @@ def chunks_of(
 
 
 def losses_in(salvaged: Salvaged, types: Collection[str], actors: Collection[str]) -> list[Loss]:
-    """Return what an export of these types and actors lacks; see `parts_of`."""
+    """Return the losses of a damaged store that affect these types and actors, or all if both are empty."""
     losses = [Loss(problem) for problem in salvaged.losses]
     for text, problem in sorted(salvaged.damaged.items()):
         actor = actor_from_text(text)
@@ -62,7 +70,10 @@ def losses_in(salvaged: Salvaged, types: Collection[str], actors: Collection[str
 def salvaged_chunks(
     salvaged: Salvaged, types: Collection[str], actors: Collection[str]
 ) -> Generator[lite.ExportChunk, None, None]:
-    """Like `chunks_of`. If anything is lost, the export is a partial one, which begins with its losses."""
+    """Yield, in chunks, an export of the data that was salvaged from a store.
+
+    If any data is lost, the export is labelled as partial, and begins with lines that describe the losses.
+    """
     opening = partial(reading, partial(SqliteTables, salvaged.path))
     losses = losses_in(salvaged, types, actors)
     if not losses:
@@ -106,7 +117,10 @@ def _batches(
 def exported_chunks(
     journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
 ) -> AsyncGenerator[lite.ExportChunk, None]:
-    """Yield an export that has every acknowledged change. Close it at the end. Raises OrbitError."""
+    """Yield, in chunks, an export that includes every acknowledged change. Raises OrbitError.
+
+    The caller must close the generator.
+    """
     version = allowed_version("stamps", 3, journal.compatible_with)
     return _in_thread(
         journal, lambda: chunks_of(store._snapshot(), types, actors, has_stamps=version > 1, has_names=version > 2)
@@ -116,12 +130,16 @@ def exported_chunks(
 def exported_parts(
     journal: Journal, store: Store, types: Collection[str] = (), actors: Collection[str] = ()
 ) -> AsyncGenerator[list[Part], None]:
-    """Like `exported_chunks`, but yield batches of parts."""
+    """Yield batches of saved data that include every acknowledged change. The caller must close the generator."""
     return _in_thread(journal, lambda: _batches(store._snapshot(), types, actors))
 
 
 def kept_answers(journal: Journal, store: Store) -> AsyncGenerator[lite.ScanSavedResponse, None]:
-    """Yield each kept answer with its mark, and each outcome as that of an actor TRANSACTION. Close it at the end."""
+    """Yield batches of the saved answers of calls, each with the note that names its method.
+
+    The outcomes of transactions follow, as answers of the pseudo-type `TRANSACTION`. The caller must close the
+    generator.
+    """
 
     def batches(opening: AbstractContextManager[Snapshot]) -> Generator[lite.ScanSavedResponse, None, None]:
         batch, size = [], 0

@@ -1,9 +1,12 @@
 """Keeps active actors from serving a state that an operator has replaced.
 
-The operator's claim already refuses their commits, but an activation that only reads would never notice. So each node
-is told twice. Before the change it deactivates the actors after their running calls, and lets further calls wait, whose
-claims would make the change fail again and again. After the change it cuts off the activations that are left. A node
-that does not hear of the end, because the changing node has died, does that by itself.
+The operator's claim already makes their commits fail, but an activation that only reads would never notice. So each
+node gets two calls:
+
+1. `Hold`, before the change. The node deactivates the actors after their running calls, and delays further calls,
+   whose claims would make the change fail again and again.
+2. `Release`, after the change. The node ends the activations that are left. If this call never comes, because the
+   changing node has died, the node does the same after a timeout.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from orbit_lite.model._actor_text import actor_from_text
 from orbit_lite.rpc.wire.errors import Unimplemented
 from orbit_proto.orbit import lite
 
-#: Most seconds for which a node holds actors. Another node is asked for as long, unless its lease ends first.
+#: The longest hold, in seconds. A call to another node is retried for as long, unless that node's lease ends first.
 LONGEST_HOLD: Final = 15.0
 #: Seconds in which a running call can end before the change.
 _GRACE: Final = 2.0
@@ -32,7 +35,10 @@ _PATIENCE, _PAUSE = 5.0, 0.2
 
 
 class Fences:
-    """One node's side of the calls `Hold` and `Release`, as sender and as receiver. Call `close` at the end."""
+    """Sends and serves the calls `Hold` and `Release`, which pause actors on all nodes while an operator edits them.
+
+    Call `close` at the end.
+    """
 
     def __init__(self, node: Node, journal: Journal) -> None:
         self._node = node
@@ -43,9 +49,13 @@ class Fences:
 
     @asynccontextmanager
     async def around(self, actors: Sequence[str]) -> AsyncIterator[list[int]]:
-        """Hold actors on all nodes. Yield a list for the epochs of their claims; older activations end with the block.
+        """Pause these actors on all nodes for the duration of the block.
 
-        Raises ClusterError, before the block, if a node that may run actors does not take part.
+        Yields:
+            A list in which the block stores the epochs of its claims. Older activations end when the block ends.
+
+        Raises:
+            ClusterError: a node that may run actors does not take part. The block has not run.
         """
         request = lite.HoldRequest(uuid.uuid4().hex, list(actors), [0] * len(actors))
         _, problem = await asyncio.gather(self.hold(request), self._tell_others(request, is_release=False))
@@ -58,7 +68,7 @@ class Fences:
             await asyncio.gather(self.release(request), self._tell_others(request, is_release=True))
 
     async def hold(self, request: lite.HoldRequest) -> None:
-        """Deactivate these actors, and delay their claims."""
+        """Deactivate the request's actors on this node, and delay their activation until `release` or a timeout."""
         if request.id not in self._holds:
             ended = asyncio.Event()
             self._journal._held.update(dict.fromkeys(request.actors, ended))
@@ -79,14 +89,17 @@ class Fences:
         await self._node.actors._supersede([(actor_from_text(actor), None) for actor in request.actors])
 
     async def release(self, request: lite.HoldRequest) -> None:
-        """End the activations from before the request's epochs, and the hold."""
+        """End a hold on this node, and end the activations that are older than the request's epochs."""
         claimed = zip(request.actors, request.epochs, strict=False)
         await self._node.actors._supersede([(actor_from_text(actor), epoch) for actor, epoch in claimed if epoch])
         if (task := self._holds.get(request.id)) is not None:
             task.cancel()
 
     async def _tell_others(self, request: lite.HoldRequest, *, is_release: bool, patience: float = LONGEST_HOLD) -> str:
-        """Send a request to the nodes that may run actors. Return why one has not taken it, or an empty text."""
+        """Send `Hold` or `Release` to all other nodes that may run actors, and retry for `patience` seconds.
+
+        Return why a node has not accepted the request, or "" if all have.
+        """
         now = asyncio.get_running_loop().time
         deadline, told, problems = now() + patience, set[NodeId](), list[str]()
 

@@ -1,4 +1,4 @@
-"""Checks the parts of an import in their order: that they are whole, within the limits, and fit the node's classes."""
+"""Validates the lines of an import: each actor must be complete, stay within the limits, and fit the node's classes."""
 
 from __future__ import annotations
 
@@ -36,10 +36,19 @@ _MOST_WARNINGS: Final = 20
 
 
 class Checks:
-    """is_forced: classes may refuse what the file has. unchecked: the types for which the node has no class.
+    """Validates the parts of one import, in the order of the file.
 
-    A name that the code does not know is a slip in a line that a person wrote, and a leftover of earlier code in a
-    backup, where it only gives `warnings`. An export may have both: there, a name close to a known one is a slip.
+    A name that the code does not know is probably a typo in a line that a person wrote, so it is refused. In a backup
+    it is a leftover of earlier code, and only gives a warning. An export may have both: there, a name counts as a typo
+    if it is close to a known name.
+
+    Args:
+        is_forced: accept even data that the classes refuse.
+        is_backup: the data comes from a backup.
+
+    Attributes:
+        warnings: the problems that did not stop the import, as the keys of a dict.
+        unchecked: the actor types for which this node has no class.
     """
 
     def __init__(self, editor: Editor, *, is_forced: bool, is_backup: bool) -> None:
@@ -87,7 +96,7 @@ class Checks:
         return [IndexKey(key.name, key.key) for key in keys] if self._is_forced else keys
 
     def check_end(self) -> None:
-        """Raise ParseError if the last actor is not whole."""
+        """Raise ParseError if further parts of the last actor are missing."""
         if self._first is not None:
             raise ParseError(f"part {self._number} of {quote(str(self._first.actor))} is missing")
 
@@ -117,7 +126,10 @@ class Checks:
         return () if part.state is None else self._editor.index_keys(name, part.state)
 
     def _oddities(self, part: Part) -> Iterator[tuple[str, bool]]:
-        """Yield what would be saved and never used as it was meant, and whether it looks like a slip."""
+        """Yield the problems of data that could be saved, but would never be used as intended.
+
+        Each item is the problem's text, and whether it looks like a typo.
+        """
         name, registry = part.actor.addressable_type, self._editor.registry
         for one in sorted({name, *(call.target.addressable_type for call in part.calls)} - self._types):
             problem, is_close = _unknown("no node has the type", one, self._types)
@@ -183,7 +195,7 @@ def _check_limits(part: Part, *, has_state: bool) -> None:
 
 
 def _check_run_rows(name: str, space: SpaceChange) -> None:
-    """Refuse what would break every listing of runs."""
+    """Raise ParseError for a damaged row of a run, step or signal, because it would break every listing of runs."""
     for key, value in space.rows.items():
         try:
             if isinstance(row := _RUN_ROWS[name](value or b""), RunRow):
@@ -193,7 +205,10 @@ def _check_run_rows(name: str, space: SpaceChange) -> None:
 
 
 def read_collection(declared: Declared, space: SpaceChange) -> Iterator[tuple[str, StateCodec]]:
-    """Yield the name of each row, and the codec that has read it. Raises OrbitError, also for the header."""
+    """Decode the rows of a collection, and yield each row's name with the codec that has read it.
+
+    Raises OrbitError if a row or the collection's header does not fit the declaration.
+    """
     try:
         declared.check_header(space.header or b"")
     except (ValueError, TypeError):
@@ -208,7 +223,7 @@ def read_collection(declared: Declared, space: SpaceChange) -> Iterator[tuple[st
 
 
 def check_call(hosted: ActorType, call: LaterCall) -> None:
-    """Raise OrbitError unless the class takes this scheduled call."""
+    """Raise OrbitError unless the target's class has the scheduled call's method, and accepts its arguments."""
     call = without_key(call)
     name, arguments = call.method, call.arguments
     hosted.canonical(call.target, name)

@@ -1,7 +1,7 @@
-"""Imports: the node first takes and checks the whole file, and then commits its actors in batches.
+"""Imports actors from a file. The node receives and checks the whole file, and then commits its actors in batches.
 
-The lines wait in a temporary SQLite file, which also finds actors and unique keys that come twice. So memory does not
-depend on their number. SQLite deletes that file, also when the process is killed.
+The lines wait in a temporary SQLite file, which also detects duplicate actors and unique keys. So memory use does not
+depend on the number of lines. SQLite deletes that file, even if the process is killed.
 """
 
 from __future__ import annotations
@@ -44,9 +44,16 @@ BEGIN;
 
 
 class Import:
-    """One import: `take` all bytes, `check`, `commit`, and in any case `close`. All but the last raise OrbitError.
+    """One import on a node.
 
-    options: the first request. progress: how far it is.
+    Pass all bytes of the file to `take`, then call `check` and `commit`. These three raise OrbitError. Always call
+    `close` at the end.
+
+    Args:
+        options: the first request of the call, which has the import's flags.
+
+    Attributes:
+        progress: the counts and warnings so far, which the client receives.
     """
 
     def __init__(self, editor: Editor, options: lite.ImportRequest) -> None:
@@ -58,9 +65,9 @@ class Import:
         self._spool = sqlite3.connect("", isolation_level=None)
         self._spool.executescript(_SCHEMA)
         self.close = self._spool.close
-        self._rest = b""  # of a line that has not ended
+        self._rest = b""  # the beginning of a line whose end has not arrived
         self._line = 0
-        self._start = 0  # the line with which an export began, until its end
+        self._start = 0  # the number of the first line of the current export; 0 outside an export
         self._has_export = False
         self._first_existing = ""
         self._unguarded = set[tuple[str, str]]()  # unique indexes that the store would not let the file change
@@ -78,7 +85,7 @@ class Import:
     # ------------------------------------------------------------ before the first commit
 
     async def take(self, data: bytes, *, is_last: bool) -> None:
-        """Check and keep the next bytes of the file."""
+        """Check the next bytes of the file, and store their lines in the temporary database."""
         if not self._line:
             self._checks.saved_types = await RecordsAdministration(self._editor.journal, self._editor.store)._types()
         lines = (self._rest + data).splitlines(keepends=True)
@@ -103,7 +110,7 @@ class Import:
         self.progress.unchecked, self.progress.warnings = sorted(self._checks.unchecked), [*self._checks.warnings]
 
     def _keep(self, line: bytes) -> str:
-        """Check and keep a line. Return the actor that begins with it, or an empty text."""
+        """Check a line, and store it in the temporary database. Return the actor that begins in this line, or ""."""
         if isinstance(part := read_line(line), str):
             self._checks.check_end()
             if part in (PARTIAL, LOSS) and not self._options.partial:
@@ -157,7 +164,7 @@ class Import:
                 self._first_existing = self._first_existing or f"the first in line {line}"
 
     async def check(self) -> None:
-        """Check what needs the whole file."""
+        """Check that the whole file is complete, and conflicts with no saved actor or unique key."""
         try:
             if self._start:
                 raise ParseError("the export is cut off here: its last line is missing. Export it again")
@@ -178,7 +185,7 @@ class Import:
         self.progress.is_accepted = True
 
     async def _check_ready(self, actor_type: str, index: str) -> None:
-        """Refuse the file while an actor outside it lacks a unique index: it may have any key."""
+        """Refuse the file if a saved actor outside it is not in a unique index yet: it may have any key."""
         page = ActorPage((), has_more=True)
         while page.has_more:
             after = page.actors[-1].actor if page.actors else None
@@ -193,7 +200,7 @@ class Import:
                     )
 
     async def _check_unique(self, actor_type: str, index: str) -> None:
-        """Refuse the file if it takes a unique key of an actor outside it."""
+        """Refuse the file if one of its unique keys already belongs to a saved actor outside the file."""
         query = "SELECT key, line FROM uniques WHERE type = ? AND name = ? AND key > ? ORDER BY key LIMIT ?"
         last = b""
         while wanted := self._spool.execute(query, (actor_type, index, last, _STEP)).fetchall():
@@ -251,7 +258,7 @@ class Import:
         self.progress.imported += len(await session.commit(batch))
 
     def _parts(self) -> Iterator[tuple[Part, list[IndexKey], int]]:
-        """Yield the parts with their index keys, and the bytes of their lines."""
+        """Yield each stored part of the file with its index keys and the size of its line in bytes."""
         for packed, line in self._spool.execute("SELECT index_keys, data FROM parts ORDER BY line"):
             part = cast(Part, read_line(line))
             keys = [
@@ -262,7 +269,10 @@ class Import:
 
 
 async def _commit_large(session: Session, first: Edit, parts: Iterator[tuple[Part, object, object]]) -> None:
-    """Commit an actor part by part. Until the last one it has a state that refuses all calls."""
+    """Commit an actor that has several parts, one commit for each part.
+
+    Until the last commit, the actor has a placeholder state that makes all calls to it fail.
+    """
     interim = None if first.state is None else UNFINISHED
     [version] = await session.commit([replace(first, state=interim, least_version=0)])
     for part, _, _ in parts:

@@ -1,7 +1,7 @@
-"""The lines of an export, as docs/reference/backups.md describes them. Reading a line returns the saved bytes.
+"""Writes and reads the JSON lines of an export, which docs/reference/backups.md describes.
 
-Saved bytes appear as JSON where writing that JSON gives the same bytes, so that people can read and edit them. Else
-the field's name ends with `_text` or `_base64`.
+Reading a line gives back exactly the saved bytes. Saved bytes appear as JSON if writing that JSON gives the same bytes,
+so that people can read and edit them. Otherwise the field's name ends with `_text` or `_base64`.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from orbit_lite.model.json import parse_strictly, write_json
 
 _T = TypeVar("_T")
 
-#: The fields that mark the first and the last line. The first one has the version of the format.
+#: The fields that identify the first and the last line. The value of START is the version of the format.
 START: Final = "orbit_lite_export"
 END: Final = "end_of_export"
-#: The field of the first line that marks a partial export. Its last line has another field than that of a whole one.
+#: The field in the first line of a partial export. Its last line has `_PARTIAL_END` instead of END.
 PARTIAL: Final = "partial"
 _PARTIAL_END: Final = "end_of_partial_export"
 #: The field of a line that says what a partial export lacks. Releases up to 0.3.0 refuse such a line.
@@ -56,7 +56,11 @@ _CALL: Final = frozenset({"name", "target", "method", "due_ms", "every", "stamps
 
 
 class Loss(NamedTuple):
-    """Something that an export lacks. actor: None if it is unknown whom that concerns."""
+    """Data that is missing from an export because the store is damaged.
+
+    Attributes:
+        actor: the actor that is affected, or None if that is unknown.
+    """
 
     problem: str
     actor: AddressableReference | None = None
@@ -74,8 +78,8 @@ def start_line(unix_ms: int, *, is_selection: bool = False, is_partial: bool = F
     """Return the first line of an export that is taken at this time.
 
     Args:
-        is_selection: it was asked only for some types or actors.
-        is_partial: it lacks some of what it was asked for.
+        is_selection: only some types or actors were requested.
+        is_partial: some of the requested data is lost.
     """
     fields = {START: _VERSION, "at": datetime.fromtimestamp(unix_ms // 1000, UTC).isoformat()}
     if is_selection:
@@ -86,19 +90,28 @@ def start_line(unix_ms: int, *, is_selection: bool = False, is_partial: bool = F
 
 
 def end_line(actors: int, *, is_partial: bool = False) -> bytes:
-    """Return the last line, without which an export counts as cut off."""
+    """Return the last line of an export of this many actors. An export without that line counts as truncated."""
     return _line({_PARTIAL_END if is_partial else END: True, "actors": actors})
 
 
 def loss_line(loss: Loss, remains: Part | None) -> bytes:
-    """Return the line for a loss. remains: a part of what is left of its actor."""
+    """Return the line that describes lost data in a partial export.
+
+    Args:
+        remains: a part of the affected actor that could still be read, if there is any.
+    """
     if remains is None or remains.is_empty:
         return _line({LOSS: str(loss)})
     return _line({LOSS: str(loss), "remains": _part_fields(remains, has_stamps=True, has_names=True)})
 
 
 def line_of(part: Part, has_stamps: bool = True, has_names: bool = True) -> bytes:
-    """Return the line for a part. Release 0.2.0 refuses stamps, and those up to 0.4.0 the names of arguments."""
+    """Return the export's line for one part of an actor.
+
+    Args:
+        has_stamps: include the stamps, which hint at the types of values. Release 0.2.0 refuses them.
+        has_names: include the argument names of scheduled calls. Releases up to 0.4.0 refuse them.
+    """
     return _line(_part_fields(part, has_stamps, has_names))
 
 
@@ -123,7 +136,7 @@ def _part_fields(part: Part, has_stamps: bool, has_names: bool) -> dict[str, Any
 
 
 def has_type(lines: bytes, name: str) -> bool:
-    """Return whether lines from `line_of` have an actor of this type."""
+    """Return whether these lines, which `line_of` has written, contain an actor of the type `name`."""
     return b"\n" + _line({"type": name}).removesuffix(b"}\n") in b"\n" + lines
 
 
@@ -193,9 +206,14 @@ def _call_fields(call: LaterCall, has_stamps: bool, has_names: bool) -> dict[str
 
 
 def read_line(line: bytes) -> Part | str:
-    """Return the part in a line; else START, PARTIAL for the start of a partial export, LOSS or END.
+    """Parse one line of an export.
 
-    Raises ParseError, whose message can follow the line's number.
+    Returns:
+        The part of an actor that the line has. For other lines, their kind: START, PARTIAL (the start of a partial
+        export), LOSS or END.
+
+    Raises:
+        ParseError: its message is worded to follow the line's number.
     """
     try:
         fields = None if line.startswith(b"[") else parse_strictly(line)

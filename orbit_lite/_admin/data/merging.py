@@ -1,7 +1,8 @@
-"""Merges the actor of a renamed job's schedule into the actor that the new name has already.
+"""Merges two actors when a job with a schedule is renamed: the schedule has an actor under each name.
 
-Nodes create that actor as soon as they have the new code, and may have started runs there. So the old runs move a page
-at a time, each with all its rows. The times of the new schedule stay, since the nodes wait for those.
+Nodes create the new name's actor as soon as they have the new code, and may have started runs there. So the old actor
+cannot simply replace it. Its runs move over in batches, each run with all its rows. The new schedule keeps its times,
+since the nodes wait for them.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ _BATCH: Final = 250
 
 
 class ScheduleMerge:
-    """The merge of one actor. Its methods raise OrbitError."""
+    """Moves the runs of a renamed job's old schedule actor into the new actor. Its methods raise OrbitError."""
 
     def __init__(self, editor: Editor, old: AddressableReference, new: AddressableReference) -> None:
         self._editor = editor
@@ -46,14 +47,18 @@ class ScheduleMerge:
         self.open_runs = 0
 
     async def is_possible(self) -> bool:
-        """Return whether both actors have a schedule and equal states, and the old actor has only runs besides."""
+        """Return whether the actors can be merged.
+
+        Both must have a schedule and equal states, and the old actor must have no rows except those of its schedule and
+        runs.
+        """
         old, new = await self._load_both()
         self.open_runs = open_in(old.spaces[RUNS].header) if RUNS in old.spaces else 0
         have_schedules = SCHEDULES in old.spaces and SCHEDULES in new.spaces
         return have_schedules and old.state == new.state and _OF_JOBS.issuperset(old.spaces)
 
     async def run(self, session: Session) -> None:
-        """Move all runs, and delete the old actor. Its scheduled calls stay behind."""
+        """Move all runs to the new actor, and delete the old actor. Its scheduled calls are not moved here."""
         actors = [Edit(self._old, None), Edit(self._new, None)]
         batch = _BATCH
         uncounted = 1
@@ -85,7 +90,7 @@ class ScheduleMerge:
 
 
 class _Side:
-    """Collects the changes of one of the two actors."""
+    """Collects the changes that one commit of a merge makes to the old or to the new actor."""
 
     def __init__(self, editor: Editor, actor: AddressableReference, loaded: Life) -> None:
         self.actor = actor
@@ -119,7 +124,10 @@ async def _move_run(old: _Side, new: _Side, run_id: str) -> None:
 
 
 def _set_aside(old: _Side, new: _Side, run: RunRow) -> None:
-    """Give an old run another id. During a rolling deploy, both names may start a run for the same time."""
+    """Give a run of the old actor another id, because the new actor has a run with the same id.
+
+    During a rolling deploy, both names may start a run for the same time. Raises ClusterError if the old run is open.
+    """
     if run.status not in ENDED:
         raise ClusterError(
             f"both names have started the run {quote(run.id)!r}: terminate that of {quote(str(old.actor))} with "
@@ -133,7 +141,10 @@ def _set_aside(old: _Side, new: _Side, run: RunRow) -> None:
 
 
 async def _skip_times_while_open(new: _Side, run: RunRow) -> None:
-    """Make an open run the last run of its schedule, unless that has an open run of its own."""
+    """Record a moved open run as the new schedule's last run, so that the schedule skips its times until the run ends.
+
+    Do nothing if the schedule's last run is open, too.
+    """
     schedule = await new.rows.schedule(run.method)
     if schedule:
         version, due, last_id = schedule

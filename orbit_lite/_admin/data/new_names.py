@@ -1,4 +1,4 @@
-"""Puts the new name of a renamed type into the rows and scheduled calls that have the old name. It does no I/O."""
+"""Replaces the old name of a renamed actor type in saved rows and scheduled calls. It does no I/O."""
 
 from __future__ import annotations
 
@@ -28,7 +28,10 @@ _Relative = TypeVar("_Relative", Parent, ChildRun)
 
 
 class NewNames:
-    """The names of one rename. Give all saved data to `note_steps` before any is changed."""
+    """Rewrites rows and scheduled calls from an actor type's old name to its new name.
+
+    Pass all saved data to `note_steps` before any of it is changed.
+    """
 
     def __init__(self, old: str, new: str) -> None:
         self._old = old
@@ -41,7 +44,7 @@ class NewNames:
         self.has_unfinished_children = False
 
     def note_steps(self, part: Change) -> None:
-        """Note how the workflows of an actor have used the two names."""
+        """Record which runs of an actor have steps that launch or run the job, under its old or its new name."""
         for key, data in part.spaces[STEPS].rows.items() if STEPS in part.spaces else ():
             step = StepRow.read(cast(bytes, data))
             if _is_step_of(step, self._new):
@@ -52,7 +55,10 @@ class NewNames:
                 self.has_unfinished_children |= step.child is not None and step.status is not StepState.COMPLETED
 
     def paused_users(self, part: Change) -> Iterator[str]:
-        """Yield the ids of the paused runs that have used the job, if `resume` would only try their code again."""
+        """Yield the ids of an actor's paused runs that have used the renamed job, and need no operator to resume.
+
+        For those runs, `resume` only tries their code again.
+        """
         for data in part.spaces[RUNS].rows.values() if self._users and RUNS in part.spaces else ():
             run = RunRow.read(cast(bytes, data))
             if run.status is RunState.PAUSED and run.unfit and bytes.fromhex(run.uid) in self._users:
@@ -61,11 +67,11 @@ class NewNames:
                     yield run.id
 
     def actor(self, actor: AddressableReference) -> AddressableReference:
-        """Return an actor as it is called after the rename."""
+        """Return the reference that an actor has after the rename. An actor of another type keeps its reference."""
         return AddressableReference(self._new, actor.key) if actor.addressable_type == self._old else actor
 
     def row(self, space: str, key: bytes, data: bytes | None) -> bytes | None:
-        """Return the row of a run or step as it must be; None if it is right."""
+        """Return the row of a run or step with the new name in it, or None if the row needs no change."""
         if data is None:
             return None
         row = RunRow.read(data) if space == RUNS else StepRow.read(data)
@@ -73,7 +79,7 @@ class NewNames:
         return None if renamed == row else renamed.to_bytes()
 
     def call(self, call: LaterCall) -> LaterCall:
-        """Return a scheduled call as it must be."""
+        """Return a scheduled call with the new name in its target and in the workflow engine's arguments."""
         operation = operation_in(call.arguments) if call.method == WORKFLOW else ""
         arguments = call.arguments
         if operation == "child":
@@ -120,5 +126,5 @@ def _step_name(kind: StepKind, job: str) -> str:
 
 
 def _is_step_of(step: StepRow, job: str) -> bool:
-    """Return whether a step has launched or run a job. Such a step names no actor, and a job's name has a dot."""
+    """Return whether a step has launched or run this job. Such a step has no target, and a job's name has a dot."""
     return step.is_work and "." in job and not step.target and step.name == _step_name(step.kind, job)

@@ -28,7 +28,7 @@ _OTHER_FOLDER = "TMPDIR names another folder"
 
 @contextmanager
 def in_data_dir(data_dir: Path) -> Iterator[Salvaged]:
-    """Yield all that can be read of the records of a node that is not running. Its folder stays as it is."""
+    """Yield the records that can still be read from a stopped node's data folder. The folder is not changed."""
     log = raft_directory(data_dir)
     records = data_dir / ACTORS
     with as_io_error(tempfile.gettempdir(), _OTHER_FOLDER):
@@ -51,7 +51,10 @@ def in_data_dir(data_dir: Path) -> Iterator[Salvaged]:
 
 
 def in_database(url: str) -> AbstractContextManager[Snapshot]:
-    """Open the records in PostgreSQL. Its driver is optional."""
+    """Return a context manager that opens a snapshot of the records in PostgreSQL.
+
+    Raises ConfigurationError if the URL is invalid, or the optional driver is not installed.
+    """
     try:
         from orbit_lite._store.postgres.address import Address  # noqa: PLC0415
         from orbit_lite._store.postgres.connection import Connection  # noqa: PLC0415
@@ -69,7 +72,7 @@ def in_database(url: str) -> AbstractContextManager[Snapshot]:
 
 @contextmanager
 def scratch_file() -> Iterator[Path]:
-    """Yield a path for `export_moment`, and remove its folder afterwards."""
+    """Yield a path in a new temporary folder, for `export_moment`. Remove the folder afterwards."""
     with (
         as_io_error(tempfile.gettempdir(), _OTHER_FOLDER),
         tempfile.TemporaryDirectory(prefix="orbit-restore-") as folder,
@@ -80,7 +83,11 @@ def scratch_file() -> Iterator[Path]:
 def export_moment(
     moment: Moment, types: Sequence[str], actors: Sequence[str], out: Path, progress: Progress
 ) -> list[AddressableReference]:
-    """Write actors of a backup to a `scratch_file`. Return the named actors that the backup does not have."""
+    """Export actors from a backup, as they were at one point in time. Return the `actors` that the backup lacks.
+
+    Args:
+        out: the file to write; a path from `scratch_file`.
+    """
     backup = moment.backup
     with closing(RecordsMachine(out.parent / ACTORS)) as machine:
         if backup.report.is_in_database:

@@ -32,7 +32,7 @@ __all__ = ["OWN_TYPES", "RecordsAdministration"]
 
 #: The kinds of keys, as `actor_to_text` writes them.
 _KINDS = "ilns"
-#: Nodes without Raft keep the last decisions of operators in this record, up to this many bytes.
+#: Nodes without Raft keep the operators' last decisions about transactions in this record, up to this many bytes.
 _RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
 _RESOLUTION_BYTES = 200_000
 #: The types of the records that nodes keep for themselves.
@@ -40,7 +40,7 @@ OWN_TYPES = frozenset({AUDIT, MARKS.addressable_type, _RESOLUTIONS.addressable_t
 
 
 class RecordsAdministration:
-    """Serves operators on one node."""
+    """Answers operators' queries about saved actors and scheduled calls, and cancels or retries such calls."""
 
     def __init__(self, journal: Journal, store: Store) -> None:
         self._journal = journal
@@ -49,7 +49,12 @@ class RecordsAdministration:
     async def find(
         self, addressable_type: str, prefix: str, limit: int, after: AddressableReference | None = None
     ) -> list[AddressableReference]:
-        """Return the actors of a type that have a state, sorted. prefix: a key prefix. after: ended the page before."""
+        """Return up to `limit` actors of a type that have a saved state, sorted.
+
+        Args:
+            prefix: return only actors whose key begins with this text.
+            after: the last actor of the previous page.
+        """
         found: list[str] = []
         first = "" if after is None else actor_to_text(after) + "\0"
         for kind in _KINDS:
@@ -60,18 +65,18 @@ class RecordsAdministration:
         return [actor_from_text(name) for name in found[:limit]]
 
     async def _types(self) -> list[str]:
-        """Return the users' types that have saved actors, sorted."""
+        """Return the sorted actor types that have saved actors, without the nodes' internal types."""
         types = [""]
         while names := await self._journal._types_after(types[-1], PAGE_ITEMS):
             types += names
         return sorted({*types[1:]} - OWN_TYPES)
 
     async def _spaces(self, actor: AddressableReference) -> Mapping[str, StoredSpace]:
-        """Return an actor's spaces by name."""
+        """Return an actor's spaces by name. A space is a group of rows, such as one collection."""
         return await self._store.read(lambda state: state.rows.spaces(actor_to_text(actor)))
 
     async def record(self, actor: AddressableReference) -> Record | None:
-        """Return epoch, version and state of an actor; None: it has neither a state nor a life."""
+        """Return an actor's epoch, version and state, or None if it has neither a saved state nor a claim."""
         return await self._store.read(lambda state: state.record(actor_to_text(actor)))
 
     async def parked(self, limit: int) -> list[AddressableReference]:
@@ -85,12 +90,18 @@ class RecordsAdministration:
             most *= 4  # an actor may have many such calls
 
     async def recorded(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
-        """Return scheduled calls with the actors that scheduled them: first the parked ones, then those due next."""
+        """Return up to `limit` scheduled calls, each with the actor that scheduled it.
+
+        Parked calls, which are no longer retried, come first. The calls that are due next follow.
+        """
         calls = await self._store.read(lambda state: [*state.parked(limit), *state.due(limit)])
         return [(actor_from_text(name), _recorded(call)) for name, call in calls[:limit]]
 
     async def _schedules(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
-        """Return the marks of schedules. In `recorded`, they come after all calls that fall due."""
+        """Return up to `limit` schedule flags, the dormant calls that stand for schedules, each with its actor.
+
+        `recorded` may not reach them, because they sort after all calls that fall due.
+        """
         calls = await self._store.read(lambda state: state.calls_at(SCHEDULE_DUE, limit))
         return [(actor_from_text(name), _recorded(call)) for name, call in calls if call.method == WORKFLOW]
 
@@ -99,13 +110,16 @@ class RecordsAdministration:
         return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
 
     async def _count_failed(self, limit: int) -> int:
-        """Return how many runs have failed, up to `limit`. Release 0.2.0 leaves the mark of one that expires."""
+        """Return how many runs have failed, up to `limit`, by counting their failure flags.
+
+        Flags of expired runs do not count: release 0.2.0 leaves them behind.
+        """
         calls = await self._store.read(lambda state: state.calls_at(FAILED_RUN_DUE, limit))
         flags = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)
         return sum(flag[0] == "expire" and flag[2] > self._journal.now() for flag in flags)
 
     async def _types_with_due_runs(self) -> set[str]:
-        """Return the types whose open runs the next scheduled calls wake."""
+        """Return the actor types whose open runs the next scheduled calls will wake or recover."""
         calls, _ = await self._store.read(lambda state: state.calls_after((1, 0), PAGE_ITEMS))
         return {
             actor_from_text(actor).addressable_type
@@ -130,7 +144,7 @@ class RecordsAdministration:
         for call in await self._chosen(actor, name):
             if only_parked and call.at_ms:
                 continue
-            if call.due_ms == FAILED_RUN_DUE and call.method == WORKFLOW:  # a delivery would only remove the mark
+            if call.due_ms == FAILED_RUN_DUE and call.method == WORKFLOW:  # delivering a failure flag only removes it
                 continue
             update = lite.RecordedCallUpdate(
                 number=call.number,
@@ -151,7 +165,7 @@ class RecordsAdministration:
         return chosen
 
     async def write_down(self, resolution: Resolution) -> None:
-        """Keep an operator's decision about a transaction. Raises OrbitError."""
+        """Save an operator's decision to commit or abort a transaction. Raises OrbitError."""
         claimed = await self._journal.claim(_RESOLUTIONS)
         older = claimed.state or b""
         if len(older) > _RESOLUTION_BYTES:
@@ -161,7 +175,7 @@ class RecordsAdministration:
         await self._journal.commit(ChangeSet([change]))
 
     async def resolutions(self) -> list[Resolution]:
-        """Return what `write_down` has kept, the oldest first."""
+        """Return the operators' decisions about transactions that `write_down` has saved, the oldest first."""
         _, _, lines = await self.record(_RESOLUTIONS) or (0, 0, None)
         return [Resolution(*json.loads(line)) for line in (lines or b"").splitlines()]
 

@@ -1,13 +1,13 @@
-"""Gives the actors of a type another type name, while the cluster runs.
+"""Renames an actor type while the cluster runs, by moving its saved data to the new name.
 
 1. States and rows move; see `merging` for the actor of a schedule. No node hosts the old name, so an actor changes only
-   if a run expires or is terminated, and then moves in a later pass. Scheduled calls stay behind, so that none of them
-   reaches an actor that has not moved yet, and creates it empty.
-2. References move: the scheduled calls of the old actors, those of others to them, the parents of child runs, and the
-   steps that have used a job. One may cause another meanwhile, so this repeats until none is left.
+   if a run expires or is terminated. Such an actor moves in a later pass. Scheduled calls do not move yet, so that no
+   call reaches an actor that has not moved, and creates it empty.
+2. References move: the scheduled calls of the old actors, the calls of other actors to them, the parents of child runs,
+   and the steps that have used a job. A reference may create another meanwhile, so this repeats until none is left.
 3. The workflows that have paused because of the old name are resumed.
 
-What is left to do follows from the data, so a rename that has stopped continues when it is asked for again.
+The remaining work follows from the data alone, so an interrupted rename continues when the command is repeated.
 """
 
 from __future__ import annotations
@@ -45,7 +45,14 @@ _PASSES: Final = 8
 
 
 class _Reference(NamedTuple):
-    """A scheduled call of `owner`, or else the key of its run or step."""
+    """A scheduled call or a row that still has the old type name.
+
+    Attributes:
+        owner: the actor that has the call or the row.
+        call: the scheduled call, or None for a row.
+        run: the key of the row, which is that of a run or a step.
+        space: the space of the row.
+    """
 
     owner: AddressableReference
     call: LaterCall | None = None
@@ -55,17 +62,23 @@ class _Reference(NamedTuple):
 
 @dataclass(slots=True)
 class _Moving:
-    """An actor whose parts arrive. spaces: its rows that are not copied yet. copied: its new version, if some are."""
+    """An actor that is being moved to the new name, while its parts are read.
+
+    Attributes:
+        first: the actor's first part, which has its state and version.
+        spaces: the rows that have been read, but not copied yet.
+        copied: the version of the new actor if some rows have been copied already, else None.
+    """
 
     first: Change
     spaces: dict[str, SpaceChange] = field(default_factory=dict)
     copied: int | None = None
-    #: What the progress lacks of it, until the next commit.
+    #: The counts that the next commit adds to the rename's progress.
     uncounted: lite.RepairProgress = field(default_factory=lite.RepairProgress)
 
 
 class Rename:
-    """One command. Raises OrbitError if it cannot begin."""
+    """One rename of an actor type. Call `survey`, and then `run`. Raises ParseError if the new name is invalid."""
 
     def __init__(self, node: Node, editor: Editor, old: str, new: str) -> None:
         if old == new or not 0 < len(new) <= LONGEST_NAME or ":" in new:
@@ -82,7 +95,10 @@ class Rename:
         self._merges: list[ScheduleMerge] = []
 
     async def survey(self) -> AsyncGenerator[lite.RepairProgress]:
-        """Count what would move. Raises OrbitError if there is nothing, or something is in the way."""
+        """Count the data that would move, and yield the counts so far. Change nothing.
+
+        Raises OrbitError if nothing is saved of the old type, or if the rename is not possible.
+        """
         members = [view.node for view in self._node.directory.members() if view.node.status is not NodeStatus.STOPPED]
         if hosts := [str(node.id) for node in members if self._old in node.capabilities.addressable_types]:
             raise ClusterError(
@@ -118,7 +134,10 @@ class Rename:
             )
 
     async def _plan_merges(self, targets: Sequence[AddressableReference]) -> list[AddressableReference]:
-        """Take new actors that have saved data already. Return those into which the old actors cannot be merged."""
+        """Plan a merge for each target, an actor that has saved data under the new name already.
+
+        Return the targets into which the old actor cannot be merged.
+        """
         merges = [ScheduleMerge(self._editor, AddressableReference(self._old, new.key), new) for new in targets]
         are_possible = await asyncio.gather(*(merge.is_possible() for merge in merges))
         self._merges += compress(merges, are_possible)
@@ -136,7 +155,7 @@ class Rename:
         )
 
     async def run(self, session: Session) -> AsyncGenerator[lite.RepairProgress]:
-        """Move everything, after `survey`. Raises OrbitError."""
+        """Move all data to the new name, and yield the progress. Call `survey` first. Raises OrbitError."""
         done = lite.RepairProgress()
         for merge in self._merges:
             await merge.run(session)
@@ -202,7 +221,12 @@ class Rename:
     async def _move(
         self, session: Session, batch: Sequence[_Moving], done: lite.RepairProgress, *, is_last_whole: bool
     ) -> None:
-        """Move the actors that have not changed. is_last_whole: else more rows of the last one follow."""
+        """Move a batch of actors to the new name, and skip the actors that have changed since they were read.
+
+        Args:
+            done: the progress, to which the moved actors are added.
+            is_last_whole: False if more rows of the batch's last actor follow.
+        """
         partial_actor = None if is_last_whole else batch[-1]
         refusal = None
         while True:
@@ -227,7 +251,12 @@ class Rename:
     async def _commit_move(
         self, session: Session, batch: Sequence[_Moving], sources: Sequence[SavedActor], partial_actor: _Moving | None
     ) -> None:
-        """Move actors in one commit. partial_actor: it is only copied so far."""
+        """Create the batch's actors under the new name, and delete them under the old name, in one commit.
+
+        Args:
+            sources: the current records of the old actors.
+            partial_actor: an actor of which more rows follow. Its rows so far are copied, and it is not deleted yet.
+        """
         targets = await saved_actors(self._records, [self._renamed(one.first.actor) for one in batch])
         if taken := [target.actor for target in targets if self._is_taken(target)]:
             raise self._in_the_way(taken)
@@ -266,10 +295,10 @@ class Rename:
                     yield _Reference(self._renamed(part.actor), None, key, space)
 
     async def _move_references(self, session: Session, references: Sequence[_Reference]) -> int:
-        """Return how many calls it has moved.
+        """Put the new name into these scheduled calls and rows. Return how many calls have moved.
 
-        A call gets a new number, so the commit includes its receiver: then an attempt that is under way cannot take
-        effect beside the new call.
+        A moved call gets a new number. So the commit includes the call's target, which keeps an attempt that is under
+        way from taking effect in addition to the new call.
         """
         owners = [self._renamed(one.owner) for one in references]
         others = [actor for one in references if one.call for actor in (one.owner, self._renamed(one.call.target))]
@@ -291,7 +320,11 @@ class Rename:
     async def _edits(
         self, actors: Sequence[AddressableReference], references: Sequence[_Reference], moved: list[LaterCall]
     ) -> list[Edit]:
-        """Return the edits for the references that still exist. moved: gets the calls among them."""
+        """Return the edits that put the new name into those `references` that still exist.
+
+        Args:
+            moved: an output list, which is filled with the scheduled calls that the edits move.
+        """
         moved.clear()
         edits = {
             one.actor: Edit(
@@ -320,7 +353,7 @@ class Rename:
         return list(edits.values())
 
     async def _new_row(self, reference: _Reference) -> bytes | None:
-        """Return what the row of a reference must become, if it is a row and has the old name."""
+        """Return a reference's rewritten row, or None if it is a call or no longer has the old name."""
         if reference.call is not None:
             return None
         question = partial(GetRows, space=reference.space, keys=[reference.run])

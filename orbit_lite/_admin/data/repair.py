@@ -34,7 +34,7 @@ _BATCH = 500
 
 
 class RepairService(lite.RepairBase):
-    """The service of one node; see repair.proto."""
+    """Implements the gRPC service `orbit.lite.Repair` on one node. repair.proto describes its methods."""
 
     def __init__(self, node: Node, editor: Editor) -> None:
         self._node = node
@@ -147,9 +147,13 @@ def _shown(record: bytes | None, states: StateType) -> str:
 
 
 def with_fields(states: StateType, record: bytes | None, given: dict[str, Any]) -> bytes:
-    """Return a record with these fields, as today's class names them. record: None to replace all. Raises OrbitError.
+    """Return an actor's stored state with some fields replaced. Raises OrbitError.
 
-    The record itself need not load: the fields may be what repairs it.
+    The old state need not load, because the new fields may repair it.
+
+    Args:
+        record: the stored state. None builds the state from `given` alone.
+        given: the new JSON values, by the field names of the current class.
     """
     if not isinstance(form := states.form, Conversion):
         saved: Any = {} if record is None else form.to_json(states.load(record))

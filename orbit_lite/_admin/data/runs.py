@@ -60,16 +60,21 @@ _PAGE = 100
 #: Bytes of tracebacks after which an answer takes no more steps.
 _MAX_TRACEBACK_BYTES = 1 << 20
 _MOST_COUNTED = 10_000
-#: Milliseconds for which metrics and the page use a count.
+#: Milliseconds for which metrics and the admin page reuse the counts of paused and failed runs.
 _RECOUNT = 15_000
 #: Seconds that a list waits for the node of a running run.
 _STATUS_TIMEOUT = 0.5
 
 
 class Runs(lite.RunsBase):
-    """The runs of the cluster, as one node sees them.
+    """Implements the gRPC service `orbit.lite.Runs`, which lists, starts and repairs the cluster's workflow runs.
 
-    The service admits the callers who may see the state of actors. allow_remote: see `refuse_remote`.
+    Except for `start_run`, the service admits only callers who may see the state of actors.
+
+    Args:
+        allow: checks whether the current caller may call a method. None allows all calls.
+        hosted_types: returns the actor types that any member hosts.
+        allow_remote: admit callers on other machines; see `refuse_remote`.
     """
 
     def __init__(
@@ -114,13 +119,16 @@ class Runs(lite.RunsBase):
         *,
         run_id: str = "",
     ) -> lite.ListRunsResponse:
-        """Return a page; see ListRunsRequest. Raises OrbitError."""
+        """Return one page of the runs that match the filters, which `ListRunsRequest` describes. Raises OrbitError."""
         asked = FindRuns(actor_type, "", only, statuses, after, limit, run_id=run_id)
         found, cursor = await self._system._workflows.engine.lister.find(self._records, asked)
         return lite.ListRunsResponse(await asyncio.gather(*(self._as_of_now(*one) for one in found)), cursor)
 
     async def _as_of_now(self, actor: AddressableReference, run: RunRow) -> lite.Run:
-        """Return a run as it is shown. Only its node knows whether a step waits for a thread, so that is asked."""
+        """Convert a saved run to its message, with the problem that currently keeps it waiting, if any.
+
+        Only a running run's node knows whether its step waits for a thread, so this asks that node.
+        """
         shown = _run(actor, run)
         missing = "" if run.status in ENDED else self._missing.problem_of_type(actor.addressable_type)
         if not missing and run.status == "queued" and run.ticket is not None:
@@ -149,7 +157,7 @@ class Runs(lite.RunsBase):
         return await self.get(_actor(asked), asked.id, asked.limit, asked.before)
 
     async def get(self, actor: AddressableReference, id: str, limit: int, before: bytes) -> lite.GetRunResponse:
-        """Return a run with its last steps; see GetRunRequest. Raises OrbitError."""
+        """Return a run with up to `limit` of its last steps before the cursor `before`. Raises OrbitError."""
         run, limit = await self._find(actor, id), min(limit or _PAGE, _PAGE)
         start, end = steps_range(run)
         if before and (end is None or before < end):
@@ -205,7 +213,7 @@ class Runs(lite.RunsBase):
         await stop_run(ask_by_node(self._system, actor, action, id), None)
 
     async def start_run(self, start_run_request: lite.StartRunRequest) -> lite.StartRunResponse:
-        """Launch a run, as far as the rules for callers allow. Raises OrbitError."""
+        """Start a run of a workflow by name, if the access rules allow the caller to. Raises OrbitError."""
         asked = start_run_request
         actor, name, arguments = _actor(asked), f"{asked.method}$start", asked.arguments or "[]"
         launcher = self._allow and self._allow(actor.addressable_type, name)
@@ -236,7 +244,7 @@ class Runs(lite.RunsBase):
         return lite.ListQueuesResponse(queues)
 
     async def queues(self) -> Sequence[dict[str, Any]]:
-        """Return the fields of each `RunQueue`. Raises OrbitError."""
+        """Return a dict for each queue of runs, with the fields of the message `RunQueue`. Raises OrbitError."""
         try:
             self._queues = await list_queues(self._records, self._system.registry._workflows.queues)
         finally:
@@ -255,7 +263,7 @@ class Runs(lite.RunsBase):
         return lite.ChangeRunResponse()
 
     def _queue_samples(self) -> Iterator[Sample]:
-        """Yield the last listing, and renew it."""
+        """Yield the metrics of the queues from the last listing, and start a new listing in the background."""
 
         async def renew() -> None:
             with suppress(OrbitError):
@@ -275,7 +283,7 @@ class Runs(lite.RunsBase):
     async def count_paused_runs(
         self, count_paused_runs_request: lite.CountPausedRunsRequest
     ) -> lite.CountPausedRunsResponse:
-        """Return how many runs are paused, how many have failed, and which types are missing. Raises OrbitError."""
+        """Count the paused and failed runs, and list the unhosted types that have due runs. Raises OrbitError."""
         await self._count()
         missing = self._missing.among(await self._kept._types_with_due_runs())
         return lite.CountPausedRunsResponse(self._paused, self._failed, missing)
@@ -285,7 +293,10 @@ class Runs(lite.RunsBase):
         self._failed = await self._kept._count_failed(_MOST_COUNTED)
 
     def counts(self) -> tuple[int, int]:
-        """Return the last counts, and renew them if they may have changed, so that nodes nobody asks do nothing."""
+        """Return the cached numbers of paused and of failed runs.
+
+        If they may have changed, count again in the background. So a node counts only while somebody asks.
+        """
 
         async def count() -> None:
             with suppress(OrbitError):
@@ -306,14 +317,21 @@ class Runs(lite.RunsBase):
 
 
 def _log_request(what: str) -> None:
-    """Log before the call, which may take effect without an answer. No template: the log drops repetitions of one."""
+    """Log an operator's request. Call this before the request is sent, since it may take effect without an answer.
+
+    The message is an f-string, because the log suppresses repeats of one format string.
+    """
     call = current_call()
     operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
     _log.warning(f"operator {quote(operator)} asks to {what}")
 
 
 def _by_keyword(text: str, workflow: Method | None) -> str:
-    """Return the arguments of a run for a JSON object. workflow: None if this node lacks it. Raises OrbitError."""
+    """Convert a JSON object of keyword arguments to the saved form of a run's arguments. Raises OrbitError.
+
+    Args:
+        workflow: the method against which the names are checked, or None if this node lacks it.
+    """
     keywords = cast(dict[str, Json], load_json("arguments", text))
     arguments = render_named(list(keywords.values()), tuple(KEYWORD + name for name in keywords))
     if workflow is not None:  # the actor would take a misspelled name for one of newer code, and pause the run
@@ -358,7 +376,11 @@ def _step(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> lite.RunSt
 
 
 def _attempt_began(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> int:
-    """Return when a step's last attempt fell due: the latest cause of an attempt before the step's outcome."""
+    """Return the time at which a step's last attempt fell due, in Unix milliseconds.
+
+    That is the latest of these times that is not after the step's outcome: the step's start, the start or retry time
+    of a failed attempt, and a retry of the whole run.
+    """
     causes = [step.began]
     for failure in failures:
         causes += failure.began, failure.due or failure.began
@@ -394,7 +416,11 @@ def run_document(run: lite.Run) -> dict[str, Any]:
 
 
 def step_document(step: lite.RunStep, *, with_values: bool = False) -> dict[str, Any]:
-    """Return a step as JSON. with_values: with its result and its tracebacks, which may hold the users' data."""
+    """Return a step as JSON, for the command line and the admin page.
+
+    Args:
+        with_values: include the step's result and tracebacks, which may contain the users' data.
+    """
     document = {
         "name": step.name,
         "count": step.count,

@@ -1,4 +1,4 @@
-"""Reads what actors have saved, while they go on running. It activates none."""
+"""Reads the saved data of actors while the cluster runs, without activating any actor."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from orbit_proto.orbit import lite
 
 
 async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] = ()) -> AsyncGenerator[list[Change]]:
-    """Yield the data of one moment in batches; see ScanSavedResponse. Close it at the end. Raises OrbitError."""
+    """Yield a consistent snapshot of saved actors, in batches of parts as in `ScanSavedResponse`. Raises OrbitError.
+
+    Without `types` and `actors`, yield all actors. The caller must close the generator.
+    """
     if wrong := [name for name in types if not name or ":" in name]:
         raise ParseError(f"{quote(wrong[0])!r} is no type: its name is not empty, and has no ':'")
     from orbit_lite._admin.data.exporting import exported_parts  # noqa: PLC0415  (most nodes never need it)
@@ -30,12 +33,12 @@ async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] 
 
 
 def is_collection(space: str) -> bool:
-    """Return whether a space is a user's. The names of the others have a blank."""
+    """Return whether a space of rows is a user's collection. The names of internal spaces contain a blank."""
     return space.isidentifier()
 
 
 def count_into(progress: lite.RepairProgress, parts: Sequence[Change]) -> None:
-    """Add what these parts have."""
+    """Add the numbers of actors, scheduled calls, collection rows and open runs in `parts` to `progress`."""
     for part in parts:
         progress.actors += part.state is not None
         progress.calls += len(part.later)

@@ -1,4 +1,7 @@
-"""`orbit.lite.Data`: operators export and import saved data and see who has changed it, and nodes hold actors."""
+"""`orbit.lite.Data`: operators export and import saved data, and read the audit records.
+
+Nodes also call this service, to pause actors while an operator edits them.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ _REPORTS = 0.25
 
 
 class DataService(lite.DataBase):
-    """The service of one node, and its `editor`."""
+    """Implements the gRPC service `orbit.lite.Data` on one node, and owns the node's `Editor`."""
 
     def __init__(self, node: Node, journal: Journal, store: Store) -> None:
         self.editor = Editor(node, journal, store)

@@ -1,7 +1,7 @@
-"""What the measurements of a cluster mean: a verdict, the evidence, and what to do.
+"""Turns the measurements of a cluster into the findings of `orbit-lite doctor`: a verdict, the evidence, and a fix.
 
-Pure: `visits` asks the nodes, and this module judges the answers. Each check is a function that yields what it found.
-A check that finds nothing bad yields one finding that is fine, so that people see what was checked.
+This module does no I/O: `visits` asks the nodes. Each check is a function that yields its findings. A check that finds
+nothing bad usually gives one finding that is fine, so that people see what was checked.
 """
 
 from __future__ import annotations
@@ -44,7 +44,13 @@ _URGENT = 86_400
 
 
 class Verdict(enum.Enum):
-    """FINE: nothing to do. ADVICE: it works, but something could go wrong. BAD: it needs repair."""
+    """How serious a finding is.
+
+    Attributes:
+        FINE: there is nothing to do.
+        ADVICE: the cluster works, but something could go wrong.
+        BAD: the cluster needs repair.
+    """
 
     FINE = "ok"
     ADVICE = "advice"
@@ -56,7 +62,13 @@ _ORDER = {Verdict.BAD: 0, Verdict.ADVICE: 1, Verdict.FINE: 2}
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """check: what was checked. fix: what to do, often a command; empty if there is nothing to do."""
+    """One result of a check, as `orbit-lite doctor` shows it.
+
+    Attributes:
+        check: the name of the check, such as "disks".
+        evidence: what the check has observed.
+        fix: what to do, often a command. It is empty if there is nothing to do.
+    """
 
     check: str
     verdict: Verdict
@@ -66,7 +78,13 @@ class Finding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Patient:
-    """One member. examination: None if it does not answer, and `error` says why. raft: None without consensus."""
+    """Everything that `orbit-lite doctor` has learned about one member of the cluster.
+
+    Attributes:
+        error: why the member does not answer; empty if it answers.
+        examination: the member's measurements, or None if it does not answer.
+        raft: the member's Raft status, or None if it runs without Raft.
+    """
 
     name: str
     address: str
@@ -82,13 +100,13 @@ class Patient:
     paused_queues: tuple[tuple[str, int], ...] = ()
     #: The actor types that have open runs, and that no node hosts.
     missing_types: frozenset[str] = frozenset()
-    #: The names of queues, each with such a type whose runs hold slots there.
+    #: Pairs of a queue's name and a missing type whose runs occupy slots of that queue.
     blocked_queues: frozenset[tuple[str, str]] = frozenset()
     #: A restore has paused all scheduled calls.
     is_held: bool = False
-    #: The scheduled calls that are no longer retried. Each paused run has one.
+    #: How many scheduled calls are no longer retried. Each paused run has one such call.
     parked: int = 0
-    #: The repeating calls that it has seen fail too often.
+    #: How many repeating calls the node has seen fail too often.
     failing: int = 0
     #: How many more voters the cluster should have, as far as the node knows.
     missing_voters: int = 0
@@ -101,7 +119,12 @@ class Patient:
 
 
 class _Cluster:
-    """examined: the members that answer. raft: the report of the member that knows the most, and was not removed."""
+    """The answers of all members, with the queries that several checks share.
+
+    Attributes:
+        examined: the members that answer, each with its measurements.
+        raft: the most up-to-date Raft status of a member that was not removed; the leader's if there is one.
+    """
 
     def __init__(self, patients: Sequence[Patient]) -> None:
         reports = [patient.raft for patient in patients if patient.raft is not None and not _is_removed(patient)]
@@ -123,14 +146,14 @@ class _Cluster:
         return not has_left and name not in self.stalled and self.answers(name)
 
     def is_called(self, name: str) -> bool:
-        """Return whether other members reach this one at its address."""
+        """Return whether any other member reaches the named member at its address."""
         contacts = (contact for patient in self.patients for contact in patient.contacts)
         return any(
             contact.node_id == name and not contact.error and contact.answers in ("", name) for contact in contacts
         )
 
     def answers(self, name: str) -> bool:
-        """Return whether the member answers us, another member, or the leader."""
+        """Return whether the named member answers this command, another member, or the leader's heartbeats."""
         if self.is_called(name) or any(patient.name == name for patient, _ in self.examined):
             return True
         if self.raft is None:
@@ -144,7 +167,7 @@ class _Cluster:
 
 
 def examine(patients: Sequence[Patient]) -> list[Finding]:
-    """Return all findings, the worst first."""
+    """Run all checks on the members' answers, and return the findings, the worst first."""
     cluster = _Cluster(patients)
     findings = []
     for name, (check, fine) in _CHECKS.items():
@@ -205,7 +228,10 @@ def _quorum(cluster: _Cluster) -> _Found:
 
 
 def _too_few_voters(cluster: _Cluster, raft: RaftReport) -> _Found:
-    """Bad if members that should vote do not. Advice if the cluster lacks the members to survive a loss."""
+    """Yield a finding if the cluster has too few voters.
+
+    It is bad if members that should vote do not. It is advice if the cluster is too small to survive losing a voter.
+    """
     voters = cluster.voters
     missing = next(patient.missing_voters for patient in cluster.patients if patient.raft is raft)
     reasons = "".join(f"; {member.why_no_vote}" for member in raft.members if member.why_no_vote)
@@ -271,7 +297,7 @@ def _members(cluster: _Cluster) -> _Found:
 
 
 def _revival(error: str) -> str:
-    """Return how to bring back a member that is unreachable for this reason."""
+    """Return advice on how to bring back a member, given the error with which calls to it fail."""
     if "port is open" in error:
         return "its process hangs, perhaps in a method that blocks: end it by `kill -9`, and start it again"
     if "no answer" in error:
@@ -284,7 +310,7 @@ def _folder(patient: Patient) -> str:
 
 
 def _plain(name: str) -> str:
-    """Return a node's id as commands take it."""
+    """Return a node's id in the form that commands accept: without parentheses and the default namespace."""
     return name.strip("()").removeprefix("default:")
 
 
@@ -483,7 +509,7 @@ def _calls(cluster: _Cluster) -> _Found:
 
 
 def _types(cluster: _Cluster) -> _Found:
-    """Only advice: nodes may host different types on purpose."""
+    """Report nodes that lack actor types which other nodes host. This is only advice, since it may be intended."""
     hosted = {name for patient, _ in cluster.examined for name in patient.types}
     for patient, _ in cluster.examined:
         if lacking := sorted(hosted - patient.types):
@@ -492,7 +518,7 @@ def _types(cluster: _Cluster) -> _Found:
 
 
 def _code(cluster: _Cluster) -> _Found:
-    """Only advice: that is so during every deploy."""
+    """Report actor types whose code differs between nodes. This is only advice, since every deploy causes it."""
     hosts: dict[str, dict[str, list[str]]] = {}  # by type and digest
     for patient, found in cluster.examined:
         for name, digest in found.code.items():
@@ -518,7 +544,7 @@ def _ms(seconds: float) -> str:
     return f"{seconds * 1000:.0f} ms"
 
 
-#: Each check, and what to say if it finds nothing; "" = nothing.
+#: Each check by name, with the text to show if it finds nothing. An empty text shows no finding.
 _CHECKS: dict[str, tuple[Callable[[_Cluster], _Found], str]] = {
     "quorum": (_quorum, ""),
     "etcd": (_etcd, ""),

@@ -20,7 +20,7 @@ from orbit_proto.orbit import lite
 
 
 async def visit_all(node: Remote) -> list[Patient]:
-    """Return all members that the node knows, itself first."""
+    """Collect the measurements of all members that `node` knows. The first result is that of `node` itself."""
     timeout = node.timeout
     async with node.connect() as channel:
         views = await AdminClient(channel).nodes(timeout=timeout)
@@ -46,7 +46,10 @@ async def visit_all(node: Remote) -> list[Patient]:
 
 
 def _with_contacts_among(patient: Patient, names: set[str]) -> Patient:
-    """Leave out a member's calls to nodes that have left. Their replacements may have their addresses."""
+    """Return a member's results without its test calls to nodes that are not in `names`.
+
+    Those nodes have left the cluster, and their replacements may have their addresses.
+    """
     if patient.examination is None:
         return patient
     contacts = tuple(contact for contact in patient.contacts if contact.node_id in names)
@@ -64,7 +67,11 @@ async def _call(name: str, address: str, connection: AbstractAsyncContextManager
 
 
 async def _visit(channel: Channel, name: str, address: str, timeout: float) -> Patient:
-    """Ask one node. name: whom we expect."""
+    """Collect the measurements and the status of one node.
+
+    Args:
+        name: the id of the node that should answer. If another node answers, the result has only an error.
+    """
     found = await _examine(channel, timeout)
     if found.node_id != name:
         return Patient(name=name, address=address, error=f"{found.node_id} answers there")
@@ -101,7 +108,7 @@ async def _visit(channel: Channel, name: str, address: str, timeout: float) -> P
 
 
 async def _examine(channel: Channel, timeout: float) -> Examination:
-    """Let a node measure itself. An older version only identifies itself."""
+    """Ask a node to measure itself. For an older release, return only its identity and problems."""
     try:
         return await DiagnosisClient(channel).examine(timeout=timeout)
     except Unimplemented:

@@ -1,4 +1,4 @@
-"""What an operator can ask for on the admin page: changes to the cluster, and actors with their calls.
+"""Carries out an operator's requests on the admin page: changes to the cluster, and browsing and calling actors.
 
 Keys, states and values go to the page as text, since JavaScript would round large integers.
 """
@@ -50,9 +50,9 @@ _Document = dict[str, object]
 
 
 async def perform(node: Node, records: RecordsAdministration, operator: str, request: Mapping[str, str]) -> str:
-    """Carry out an authorized request, log it, and return a sentence for the operator. Raises OrbitError.
+    """Carry out an authorized request from the admin page: sign in, transfer the leadership, or retry parked calls.
 
-    None of these changes can lose data.
+    Log the request, and return a sentence for the operator. None of these changes can lose data. Raises OrbitError.
     """
     match request:
         case {"do": "sign-in"}:
@@ -91,7 +91,7 @@ async def _transfer_leadership(node: Node, target: NodeId) -> None:
 
 
 class Browsing:
-    """Answers the requests of one node's page."""
+    """Answers the admin page's requests to list, show and call actors."""
 
     def __init__(self, node: Node, records: RecordsAdministration, editor: Editor) -> None:
         self._editor = editor
@@ -159,7 +159,7 @@ class Browsing:
         return {"items": items, "cursor": page.rows[-1][0].hex() if page.has_more else ""}
 
     async def _call(self, operator: Identity, actor: AddressableReference, method: str, arguments: str) -> _Document:
-        """Call a method in the operator's name, so that the rules for callers apply, and the method sees who calls."""
+        """Call an actor's method as the operator, so that the access rules apply and the method sees its caller."""
         try:
             values = load_json("arguments", f"[{arguments}]")
         except ConversionError as error:
@@ -182,7 +182,7 @@ def _name(actor: AddressableReference) -> str:
 
 
 def indented(value: object) -> str:
-    """Return a value as JSON for people."""
+    """Return a value as indented JSON, with non-ASCII characters unescaped."""
     return json.dumps(value, ensure_ascii=False, indent=2)
 
 

@@ -1,8 +1,8 @@
 """The ASGI application of the admin port: the page, its event stream, probes, metrics and the version.
 
 Only POST /actions and /actors change anything, or show states. They need an operator's token, and a caller on loopback,
-since the port has no TLS. POST /runs needs such a caller, too, and the token if the node has certificates. Only
-with a token does it show inputs, results and tracebacks.
+since the port has no TLS. POST /runs also needs a caller on loopback, and a token if the node has certificates. It
+shows inputs, results and tracebacks only to a caller with a token.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _SCRIPTS = (
 
 
 class Health(Protocol):
-    """Whether the node is ready and live, and why not."""
+    """A node's health: the problems that keep it from being ready, and whether it is live, so needs no restart."""
 
     @property
     def problems(self) -> Sequence[str]: ...
@@ -57,7 +57,7 @@ class Health(Protocol):
 
 
 class Subject(Protocol):
-    """The node that the port reports on: an OrbitNode."""
+    """The interface through which the admin port reads and changes its node."""
 
     @property
     def names(self) -> frozenset[str]:
@@ -94,10 +94,13 @@ class _Answer:
 
 
 class Application:
-    """Serves one node."""
+    """The ASGI application that serves one node's admin port.
+
+    Args:
+        most_watchers: the most event streams that may be open at once.
+    """
 
     def __init__(self, subject: Subject, *, most_watchers: int = 50) -> None:
-        """most_watchers: limit on concurrent event streams."""
         self._subject = subject
         self._document = Document.load()
         self._places = most_watchers
@@ -235,9 +238,10 @@ async def _send(send: Send, answer: _Answer) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """The page as one HTML document: styles and scripts are inlined, so that it needs no external resources.
+    """The admin page as one HTML document, with styles and scripts inlined so that it needs no external resources.
 
-    policy: the Content-Security-Policy that lets only the page's own styles and scripts work.
+    Attributes:
+        policy: the Content-Security-Policy that allows only the page's own styles and scripts.
     """
 
     html: bytes

@@ -14,9 +14,10 @@ __all__ = ["is_from_elsewhere", "is_our_name"]
 
 
 def is_our_name(host: str, names: Container[str]) -> bool:
-    """Return whether a Host header names this machine: by address, as localhost, or by one of its names.
+    """Return whether a Host header is an IP address, localhost, or one of this node's names.
 
-    names: in lower case.
+    Args:
+        names: the node's host names, in lower case.
     """
     name = host.lower()
     if name.startswith("["):
@@ -30,9 +31,12 @@ def is_our_name(host: str, names: Container[str]) -> bool:
 
 
 def is_from_elsewhere(site: str, destination: str) -> bool:
-    """Return whether a page of another site makes the request, and not a visitor who follows its link.
+    """Return whether another site's page makes the request. A visitor who follows a link does not count.
 
-    The page could not read the answer, but could hold the connections that others need.
-    site, destination: the headers Sec-Fetch-Site and Sec-Fetch-Dest; "" if there are none.
+    Such a page could not read the answer, but it could use up the connections that others need.
+
+    Args:
+        site: the header Sec-Fetch-Site, or "".
+        destination: the header Sec-Fetch-Dest, or "".
     """
     return site in ("cross-site", "same-site") and destination != "document"

@@ -1,4 +1,4 @@
-"""One connection to the admin port: uvicorn's, with a limit on how long a client may stay idle."""
+"""One connection to the admin port: uvicorn's HTTP/1.1 protocol, with a limit on how long a client may stay idle."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ _log = logging.getLogger("orbit_lite.web.connection")
 
 
 class Connection(H11Protocol):
-    """Adds a deadline for each request: uvicorn's own timer stops at the request's first byte.
+    """uvicorn's HTTP/1.1 protocol with a deadline for each request. uvicorn's timer stops at a request's first byte.
 
-    most: the port's connection limit. One more connection evicts the one that has waited longest for a request.
+    Args:
+        most: the port's connection limit. A connection beyond it evicts the connection that has waited longest for a
+            request.
     """
 
     def __init__(self, *settings: Any, most: int, **more: Any) -> None:
@@ -63,7 +65,7 @@ class Connection(H11Protocol):
             self.transport.abort()
 
     def _unsupported_upgrade_warning(self) -> None:
-        """Answer as if nobody had asked for an upgrade. uvicorn would advise installing a WebSocket library."""
+        """Ignore a request to upgrade the protocol. uvicorn would log advice to install a WebSocket library."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         if self._waiting is not None:

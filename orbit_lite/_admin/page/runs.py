@@ -44,7 +44,7 @@ _Document = dict[str, object]
 
 
 class RunPages:
-    """Answers what one node's page asks about runs. Its callers authorize the requests."""
+    """Answers the admin page's requests about workflow runs. The caller must authorize each request."""
 
     def __init__(self, runs: Runs, records: Records) -> None:
         self._runs = runs
@@ -90,7 +90,7 @@ class RunPages:
         return document
 
     async def _with_steps(self, actor: AddressableReference, run_id: str, end: bytes) -> lite.GetRunResponse:
-        """Return a run with as many of its last steps before a cursor as one answer takes."""
+        """Return a run with its last steps before the cursor `end`, up to the limits on their number and text size."""
         answer = await self._runs.get(actor, run_id, 0, end)
         characters = sum(map(_characters, answer.steps))
         while answer.earlier and len(answer.steps) < _MAX_STEPS and characters < _MAX_STEP_TEXT:
@@ -102,7 +102,7 @@ class RunPages:
         return answer
 
     async def change(self, operator: Identity, request: Mapping[str, str]) -> str:
-        """Carry out one of RUN_ACTIONS as the command line would, and return a sentence. Raises OrbitError."""
+        """Retry, resume or cancel a run as the command line would, and describe the outcome. Raises OrbitError."""
         action = request["do"]
         actor = AddressableReferenceConverter.to_proto(actor_from_text(request.get("actor", "")))
         run_id = request.get("id", "")
@@ -116,7 +116,7 @@ class RunPages:
 
 
 def _actions(run: RunRow) -> list[str]:
-    """Return the verbs of `orbit-lite workflows` that can help a run."""
+    """Return the actions that the page offers for a run in its current state: "retry", "resume" or "cancel"."""
     if run.status in ENDED:
         return ["retry"] if run.status is RunState.FAILED else []
     if run.status is RunState.PAUSED or (run.problem and run.waits_for_children):
@@ -140,7 +140,7 @@ def _characters(step: lite.RunStep) -> int:
 
 
 def _value_text(json_text: str, limit: int) -> str:
-    """Return a saved value as people read it. Of a long one, return the beginning."""
+    """Format saved JSON for the page. If it has more than `limit` characters, return its beginning and a hint."""
     if len(json_text) > limit:
         return f"{json_text[:limit]}\n… `orbit-lite workflows show --json` has all {len(json_text):,} characters."
     return json_text and indented(json.loads(json_text))

@@ -1,4 +1,7 @@
-"""What a node does about blocked event loops, and about the calls that may have ended it."""
+"""Limits the damage of a blocked event loop: reports it to other members, and ends the process if it lasts too long.
+
+It also answers whether a call has crashed this node.
+"""
 
 from __future__ import annotations
 
@@ -22,15 +25,17 @@ from orbit_lite.rpc import ConnectionPool
 from orbit_lite.services.actors._routes import Routes
 from orbit_proto.orbit import lite
 
-#: Members that hear of a stall, besides those that hold its actors.
+#: The most members that get the report of a stall, besides the voters that keep its actors from moving.
 _MOST_TOLD: Final = 20
 
 
 @dataclass(eq=False, repr=False)
 class Containment:
-    """Runs the watchdog of shard 0, and speaks for all shards.
+    """Runs the watchdog of shard 0, and handles the stall reports of all shards of the node.
 
-    voters: returns the addresses that can keep stuck actors from moving. make_pool: see `Watchdog`.
+    Attributes:
+        voters: returns the addresses of the nodes that can keep stuck actors from moving elsewhere.
+        make_pool: returns a new connection pool, with which the watchdog sends reports while the loop is blocked.
     """
 
     node: Node
@@ -78,7 +83,11 @@ class Containment:
             self._debugged_at = time.monotonic()
 
     def note(self, stall: Stall) -> None:
-        """Take the report of a shard or of another member. A shard on a thread ends only with its node."""
+        """Record a stall that a shard or another member reports.
+
+        If a shard on a thread of this process exceeds `stall_timeout`, end the process if the settings allow it.
+        Such a shard cannot be ended alone.
+        """
         self.stalls.note(stall)
         config = self.node.config
         is_ours = split_shard(NodeId.parse(stall.node_id))[0] == self.node.node_id
@@ -88,7 +97,16 @@ class Containment:
             self._give_up()
 
     async def judge(self, incarnation: str, record_id: str) -> bool | None:
-        """Return the verdict of the shard that knows the life; see `Probation.verdict`. Raises OrbitError."""
+        """Return whether an attempt of a call has crashed an incarnation of this node, or cost it its lease.
+
+        This asks `Probation.verdict` on all shards, and returns None if no shard knows the incarnation.
+
+        Args:
+            record_id: the id of the attempt record, which a suspect call saves before it runs.
+
+        Raises:
+            OrbitError: a shard does not answer.
+        """
         if (own := self.probation.verdict(incarnation, record_id)) is not None:
             return own
         verdicts = await self.node._ask_shards("verdict", incarnation, record_id)

@@ -1,11 +1,12 @@
-"""A thread that notices when an event loop is blocked, names the cause, and tells those who can still listen.
+"""A thread that notices when an event loop is blocked, finds the code that blocks it, and reports that to other nodes.
 
-The loop notes the time a few times a second. While it fails to, the thread reads the loop's stack. It reports a stall
-only if it finds the same work there twice in a row: a process that was paused has moved on by then, and an overloaded
-loop does other work. The thread sends its reports over connections of its own, because those of the node need the
-blocked loop.
+The loop records the time a few times a second, as a heartbeat. While the heartbeat is missing, the thread reads the
+loop's stack. It reports a stall only if it finds the same work there twice in a row: a process that was paused has
+moved on by then, and an overloaded loop does other work. The thread sends its reports over connections of its own,
+because the node's connections need the blocked loop.
 
-Code that keeps the GIL stops this thread, too. To others such a node is dead, and the stall is named at its end.
+Code that keeps the GIL stops this thread, too. Other nodes take such a node for dead, and the stall is reported only
+at its end.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ from orbit_lite.rpc import ConnectionPool, PooledChannel
 
 #: Seconds between two beats of the loop, and between two looks of the thread.
 _TICK: Final = 0.2
-#: Looks that must find the same work: an actor's, or any other.
+#: How many looks in a row must find the same work before a report: for an actor's code, and for other code.
 _LOOKS_AT_ACTOR, _LOOKS_AT_OTHER = 2, 5
 #: Seconds between two reports to one recipient, and for its answer.
 _REPEAT, _PATIENCE = 0.5, 2.0
@@ -50,13 +51,13 @@ _FRAMES: Final = 5
 _READS: Final = 5
 _LIBRARY: Final = orbit_lite.__path__[0]
 
-#: An endpoint, and what sends it a report with the actors whose code still runs.
+#: An endpoint's URL, and the function that sends it a stall's report with the actors whose code still runs.
 Recipient = tuple[str, Callable[["PooledChannel", Stall, Sequence[AddressableReference]], Awaitable[object]]]
 
 
 @dataclass(slots=True)
 class _Report:
-    """What the thread knows of one stall. Others log and send it, so that nothing can block this one."""
+    """The watchdog's current knowledge of one stall. Other threads log and send it, so the watchdog never blocks."""
 
     stall: Stall
     actors: Sequence[AddressableReference] = ()
@@ -65,10 +66,15 @@ class _Report:
 
 @dataclass(eq=False, repr=False)
 class Watchdog:
-    """Watches the event loop of these actors.
+    """Watches the event loop of an actor system from another thread, and reports when it is blocked.
 
-    These run on other threads while the loop is blocked. note: takes each state of a stall. recipients: returns who
-    else must know. make_pool: connects to them. on_limit: is called once `stall_timeout` has passed.
+    The callbacks run on other threads, while the loop is blocked.
+
+    Attributes:
+        recipients: returns the endpoints that get the reports of a stall.
+        make_pool: returns a new connection pool for sending the reports.
+        note: is called with each update of a stall, from its beginning to its end.
+        on_limit: is called once a stall has lasted for `stall_timeout`.
     """
 
     actors: ActorSystem
@@ -147,7 +153,7 @@ class Watchdog:
             self.on_limit()
 
     def _sleep(self) -> float | None:
-        """Wait for the next look. Return the seconds in which the loop could have run; None: there is no next look."""
+        """Sleep until the next check. Return the seconds in which the loop could have run, or None to stop."""
         with suppress(OSError):  # the loop's thread has ended
             began, used, collections = time.monotonic(), self._cpu_time(), _collections()
             if self._is_closed.wait(_TICK) or self._loop.is_closed():
@@ -159,7 +165,7 @@ class Watchdog:
         return None
 
     def _look(self) -> Culprit | None:
-        """Return what keeps the loop from its beat; None: nothing, or another node's actor."""
+        """Return the code that blocks the loop. Return None if nothing does, or another node's actor does."""
         if time.monotonic() - self._beaten < 1.25 * _TICK or not self._loop.is_running():
             return None
         culprit = None
@@ -170,7 +176,7 @@ class Watchdog:
         return culprit if culprit is None or culprit.call is None or culprit.call.owner is self.actors else None
 
     def _stuck_actors(self, culprit: Culprit) -> Sequence[AddressableReference]:
-        """Return the actors whose code still runs: the culprit's, and those of `@blocking` methods."""
+        """Return the actors whose code still runs: the actor that blocks the loop, and those in `@blocking` methods."""
         calls = [] if culprit.call is None else [culprit.call]
         return list(dict.fromkeys(call.reference for call in (*calls, *self.actors._shared.threads.calls)))
 
@@ -219,7 +225,11 @@ class Watchdog:
 
 
 def _is_same(before: Culprit, line: int, now: Culprit) -> bool:
-    """Return whether two looks found the same work, or one call after another at the same line."""
+    """Return whether two samples of the loop's stack show the same work, or calls of one method stuck at the same line.
+
+    Args:
+        line: the line that the innermost frame of `before` was running.
+    """
     if before.frames[0] is now.frames[0]:
         return True
     if before.call is None or now.call is None or before.call.method != now.call.method:
@@ -228,5 +238,5 @@ def _is_same(before: Culprit, line: int, now: Culprit) -> bool:
 
 
 def _collections() -> int:
-    """Return how often all objects were searched for garbage, which takes long through no fault of the running code."""
+    """Return the number of full garbage collections so far. They take long, through no fault of the running code."""
     return int(gc.get_stats()[-1]["collections"]) if sys.implementation.name == "cpython" else 0

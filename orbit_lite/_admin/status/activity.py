@@ -1,6 +1,7 @@
 """`orbit.lite.Activity`: a node's recent activity, and the state of its whole cluster.
 
-Nodes poll each other for the activity while somebody watches one of them; `orbit-lite top` asks for the state.
+While somebody watches a node, that node polls the others for their activity. `orbit-lite top` asks a node for the state
+of the cluster.
 """
 
 from __future__ import annotations
@@ -26,9 +27,17 @@ _MOST_DURATIONS = 1_000
 class NodeActivity:
     """A node's recent activity and current state.
 
-    now: its Unix time. methods: what the busiest ones did in the last minute. actors: how many are active, by type.
-    problems: why it is not ready. uptime, lag: seconds. page_port: its admin page's port; 0: none. certificate_expires:
-    Unix time; 0: it has none. errors: recently logged errors, with their Unix times.
+    Attributes:
+        now: the node's Unix time.
+        seconds: the calls in each recent second.
+        methods: the calls of the busiest methods in the last minute.
+        actors: how many actors are active, by type.
+        problems: why the node is not ready.
+        uptime: the seconds since the node started.
+        page_port: the port of the node's admin page, or 0 if it has none.
+        lag: how late the event loop runs, in seconds.
+        certificate_expires: the Unix time at which the node's certificate expires, or 0 if it has none.
+        errors: recently logged errors, each with its Unix time.
     """
 
     now: float
@@ -46,19 +55,19 @@ class NodeActivity:
 
 
 class Source(Protocol):
-    """The node that reports."""
+    """The interface through which `ActivityService` reads its node."""
 
     def activity(self, after: int) -> NodeActivity:
-        """Return what this node did since this second of its Unix time."""
+        """Return the node's current state, and its activity since the Unix time `after`, by the node's clock."""
         ...
 
     async def look(self, after: int = 0) -> tuple[int, str]:
-        """Return the state of the cluster as JSON, with its number, once there is a newer one than `after`."""
+        """Wait for a state of the cluster whose sequence number exceeds `after`. Return the number and the JSON."""
         ...
 
 
 class ActivityService(lite.ActivityBase):
-    """The service over one node."""
+    """Implements the gRPC service `orbit.lite.Activity` on one node."""
 
     def __init__(self, source: Source) -> None:
         self._source = source
@@ -73,18 +82,18 @@ class ActivityService(lite.ActivityBase):
 
 
 class ActivityClient:
-    """Asks the node behind `channel`. Both methods raise OrbitError."""
+    """The client of the gRPC service `orbit.lite.Activity`. Both methods raise OrbitError."""
 
     def __init__(self, channel: Any) -> None:
         self._stub = lite.ActivityStub(channel)
 
     async def activity(self, after: int = 0, *, timeout: float | None = None) -> NodeActivity:
-        """Return what the node did since this second of its Unix time."""
+        """Return the node's current state, and its activity since the Unix time `after`, by the node's clock."""
         answer = await self._stub.get_activity(lite.GetActivityRequest(after), timeout=timeout)
         return _ActivityConverter.from_proto(answer)
 
     async def look(self, after: int = 0, *, timeout: float | None = None) -> tuple[int, str]:
-        """Return the state of the cluster as JSON, with its number, once there is a newer one than `after`."""
+        """Wait for a state of the cluster whose sequence number exceeds `after`. Return the number and the JSON."""
         answer = await self._stub.get_overview(lite.GetOverviewRequest(after), timeout=timeout)
         return answer.number, answer.state
 

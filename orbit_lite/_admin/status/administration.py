@@ -1,7 +1,7 @@
-"""A running node's answers to operators and peers: its side of the NodeAdmin service.
+"""Answers the requests of operators and other nodes to the gRPC service NodeAdmin.
 
 The node reads replicated state from its own log, even while the cluster has no quorum. It asks the other nodes where an
-actor is active and what transactions hold.
+actor is active, and which actors their transactions have locked.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _Answer = TypeVar("_Answer")
 
 
 class Administration:
-    """Answers for one node; see `NodeAdministration`."""
+    """Answers the NodeAdmin requests for a running node. The protocol `NodeAdministration` describes its methods."""
 
     def __init__(self, node: Node, records: RecordsAdministration) -> None:
         self._node = node
@@ -186,7 +186,7 @@ class Administration:
             yield from self._node.two_phase.views()
 
     async def _resolved(self, limit: int) -> tuple[TransactionView, ...]:
-        """Return what operators have decided, the latest decision first."""
+        """Return up to `limit` transactions that operators have committed or aborted, the latest decision first."""
         last = list((await self._resolutions()).values())[-limit:]
         return tuple([view for one in reversed(last) for view in await self._ended(one.id, one)])
 
@@ -195,7 +195,7 @@ class Administration:
         return {**in_records, **self._node.two_phase.machine.resolved} if self._node.config.raft else in_records
 
     async def _ended(self, id: str, resolution: Resolution | None) -> list[TransactionView]:
-        """Return what is still known of a transaction that has ended, if anything."""
+        """Return a list with the view of a transaction that has ended, or an empty list if nothing is known of it."""
         outcome = await self._node.actors.transactions.records.recall(id)
         state = "" if outcome is None else "committed" if outcome.is_committed else "aborted"
         actors = tuple[AddressableReference, ...]()
@@ -206,7 +206,11 @@ class Administration:
     async def _ask_others(
         self, question: Callable[[AdminClient], Awaitable[_Answer]]
     ) -> tuple[list[tuple[str, _Answer]], tuple[str, ...]]:
-        """Ask all other nodes. Return each node with its answer, and those that did not answer."""
+        """Call `question` with a client for each other node that has not stopped.
+
+        Returns:
+            Pairs of a node's id and its answer, and the ids of the nodes that did not answer.
+        """
         answers, silent = list[tuple[str, _Answer]](), list[str]()
 
         async def ask(node: NodeInfo) -> None:

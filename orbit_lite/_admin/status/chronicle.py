@@ -15,13 +15,17 @@ __all__ = ["Chronicle", "Event", "Standing", "short_name", "state_of"]
 _KEPT = 50
 LONGEST_NAME = 120
 
-#: good: something works again. bad: it does not.
+#: Whether an event is good news, bad news, or neither.
 Mood: TypeAlias = Literal["good", "bad", "plain"]
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """at: Unix time in seconds."""
+    """A change in the cluster, described for operators.
+
+    Attributes:
+        at: the Unix time of the change, in seconds.
+    """
 
     at: float
     text: str
@@ -32,8 +36,11 @@ class Event:
 class Standing:
     """The cluster as one node sees it at one moment.
 
-    leader: "" = nobody leads. needs_leader: False without consensus. members: their names → up, draining or down.
-    problems: why the node itself is not ready.
+    Attributes:
+        leader: the leader's name, or "" if there is no leader.
+        needs_leader: whether the cluster uses Raft.
+        members: each member's state by name: "up", "draining" or "down".
+        problems: why the node itself is not ready.
     """
 
     leader: str = ""
@@ -44,10 +51,10 @@ class Standing:
 
 
 class Chronicle:
-    """Keeps the last events. `note` detects them by comparing the current state with the previous one.
+    """Keeps the last changes in the cluster. `note` detects them by comparing the current state with the previous one.
 
     A node that is not ready, as when it starts, does not know the state of the other members. So their changes count
-    only while it is ready.
+    only while the node is ready.
     """
 
     def __init__(self) -> None:
@@ -61,7 +68,7 @@ class Chronicle:
         return tuple(reversed(self._events))
 
     def note(self, at: float, now: Standing) -> None:
-        """Compare the cluster with its previous state."""
+        """Record an event at the time `at` for each difference between `now` and the cluster's previous state."""
         before, self._last = self._last, now
         changes = [*_leadership(before, now)]
         if not now.problems:
@@ -108,7 +115,7 @@ def short_name(node_id: NodeId) -> str:
 
 
 def state_of(view: NodeView) -> str:
-    """Return up, draining or down."""
+    """Return a member's state as one word: "up", "draining" or "down"."""
     if not view.reachable or view.node.status is NodeStatus.STOPPED:
         return "down"
     return "up" if view.node.status is NodeStatus.ACTIVE else "draining"

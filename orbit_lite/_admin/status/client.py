@@ -35,10 +35,11 @@ DRAIN_LONGEST = 3600.0
 
 
 class AdminClient:
-    """Asks the node behind `channel`.
+    """The client of the gRPC service `orbit.lite.NodeAdmin`, for the node behind `channel`.
 
-    timeout: seconds per call, None = the channel's default. All methods raise OrbitError: Unimplemented when the peer
-    is not an orbit-lite node, ConversionError when its answer is incomplete or contradicts itself.
+    Each method takes a `timeout` in seconds, where None means the channel's default. All methods raise OrbitError:
+    Unimplemented if the peer is not an orbit-lite node, and ConversionError if its answer is incomplete or contradicts
+    itself.
     """
 
     def __init__(self, channel: Any) -> None:
@@ -56,12 +57,12 @@ class AdminClient:
     async def actors(
         self, addressable_type: str | None = None, *, limit: int | None = None, timeout: float | None = None
     ) -> ActorListing:
-        """Return the active actors of one type or of all; limit None: the node's default."""
+        """Return the node's active actors of one type, or of all types. Without `limit`, the node's default applies."""
         request = lite.ListActorsRequest(addressable_type or "", limit or 0)
         return ActorListingConverter.from_proto(await self._stub.list_actors(request, timeout=timeout))
 
     async def view(self, reference: AddressableReference, *, timeout: float | None = None) -> ActorView | None:
-        """Return an actor if it is active on the node."""
+        """Return what an actor is doing on the node, or None if it is not active there."""
         request = lite.ListActorsRequest(reference=AddressableReferenceConverter.to_proto(reference))
         answer = await self._stub.list_actors(request, timeout=timeout)
         return next(iter(ActorListingConverter.from_proto(answer).actors), None)
@@ -81,7 +82,13 @@ class AdminClient:
         after: AddressableReference | None = None,
         timeout: float | None = None,
     ) -> tuple[AddressableReference, ...]:
-        """Return actors whose state the cluster keeps; see `NodeAdministration.find`."""
+        """Return actors of a type that have a saved state.
+
+        Args:
+            prefix: return only actors whose key begins with this text.
+            parked: instead return the actors with scheduled calls that are no longer retried.
+            after: the last actor of the previous page.
+        """
         request = lite.FindActorsRequest(addressable_type, prefix, limit or 0, parked)
         if after is not None:
             request.after = AddressableReferenceConverter.to_proto(after)
@@ -105,23 +112,26 @@ class AdminClient:
         here: bool = False,
         timeout: float | None = None,
     ) -> TransactionListing:
-        """Return transactions; see ListTransactionsRequest in admin.proto."""
+        """Return the open transactions, or those that the arguments select; see ListTransactionsRequest."""
         request = lite.ListTransactionsRequest(id, limit or 0, in_doubt, resolved, here)
         return TransactionListingConverter.from_proto(await self._stub.list_transactions(request, timeout=timeout))
 
     async def resolve(
         self, id: str, *, is_commit: bool, operator: str, reason: str, timeout: float | None = None
     ) -> TransactionView:
-        """Decide how a transaction ends. Raises PermissionDenied for remote callers."""
+        """Commit or abort a transaction by an operator's decision. Raises PermissionDenied for remote callers."""
         request = lite.ResolveTransactionRequest(id, is_commit, operator, reason)
         return TransactionViewConverter.from_proto(await self._stub.resolve_transaction(request, timeout=timeout))
 
     async def drain(
         self, limit: float | None = None, *, stop: bool = False, timeout: float | None = None
     ) -> DrainSummary:
-        """Drain the node and wait for it. limit: seconds for the drain, None = the node's own; stop: then end the node.
+        """Drain the node, and wait until the drain has ended. Raises PermissionDenied for remote callers.
 
-        timeout: None = as long as the drain may take. Raises PermissionDenied for remote callers.
+        Args:
+            limit: the seconds that running calls get to finish. None uses the node's own limit.
+            stop: stop the node afterwards.
+            timeout: the seconds to wait for the answer. None waits as long as the drain may take.
         """
         if timeout is None:
             timeout = DRAIN_LONGEST if limit is None else limit + DRAIN_MARGIN
@@ -135,6 +145,6 @@ class AdminClient:
         return AnnounceResponseConverter.from_proto(answer)
 
     async def announce(self, announcement: Announcement, *, timeout: float | None = None) -> Announcement:
-        """Tell the node who we are, and return who it is. Raises ClusterError when it belongs to another cluster."""
+        """Send this node's identity to the peer, and return the peer's. Raises ClusterError for another cluster."""
         answer = await self._stub.announce(AnnounceRequestConverter.to_proto(announcement), timeout=timeout)
         return AnnounceResponseConverter.from_proto(answer)

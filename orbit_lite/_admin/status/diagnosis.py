@@ -33,10 +33,14 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Contact:
-    """How a node reaches a member at the address that the cluster knows. Durations in seconds.
+    """The result of a node's test call to a member, at the address that the cluster knows.
 
-    error: why it is unreachable; "" = reachable. answers: the id of the node that answers there. clock_offset: how far
-    that clock is ahead. version: "" for Orbit-RS.
+    Attributes:
+        error: why the member is unreachable, or "" if it is reachable.
+        answers: the id of the node that answers at the address.
+        round_trip: the call's duration in seconds.
+        clock_offset: the seconds by which the member's clock is ahead.
+        version: the member's release, or "" for Orbit-RS.
     """
 
     node_id: str
@@ -51,10 +55,14 @@ class Contact:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Stall:
-    """A time in which an event loop did only one thing.
+    """A period in which one piece of code blocked an event loop.
 
-    node_id: the node or shard. at: Unix time of its beginning. method, actor: empty if the code belongs to no actor.
-    stack: files, lines and functions, the outermost first.
+    Attributes:
+        node_id: the node or shard whose loop was blocked.
+        at: the Unix time at which the stall began.
+        method: the blocking actor method, or "" if the code belongs to no actor.
+        actor: the blocking actor, or "" if the code belongs to no actor.
+        stack: the files, lines and functions of the code, the outermost first.
     """
 
     node_id: str
@@ -67,12 +75,12 @@ class Stall:
 
     @property
     def name(self) -> str:
-        """The node or shard, as commands take it."""
+        """The id of the node or shard, in the form that commands accept."""
         return self.node_id.strip("()").removeprefix("default:")
 
     @property
     def summary(self) -> str:
-        """Who blocks which loop."""
+        """A sentence that says which code blocks which event loop."""
         cause = f"{quote(self.method)} ({quote(self.actor, 60)})" if self.method else "code outside of actors"
         blocks = f"blocked the event loop of {self.name} for {self.seconds:.1f} s"
         return f"{cause} {blocks if self.has_ended else f'blocks the event loop of {self.name}'}"
@@ -80,13 +88,24 @@ class Stall:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Examination:
-    """What a node says about itself. Durations in seconds; None: not applicable.
+    """A node's description and measurements of itself, for `orbit-lite doctor`.
 
-    now: Unix time. problems: why it is not ready. loop_lag: its worst event loop lag. sync: how long a small write to
-    `data_dir` takes to reach the disk. contacts: other members. etcd: its endpoints. stalls: the recent
-    ones of any member. code: a digest of each actor type's source. compatible_with: that setting, if it is set.
-    ruled, hosted: the types and methods that its rules name, and that it has, as `Type` and `Type:method`.
-    free_bytes, store_bytes: the room on its tightest disk, and the size of the log and the records there.
+    Durations are seconds. A field is None if it does not apply.
+
+    Attributes:
+        now: the node's Unix time.
+        problems: why the node is not ready.
+        loop_lag: the worst lag of its event loop.
+        sync: how long a small write to `data_dir` takes to reach the disk.
+        free_bytes: the free space on the disk with the least room to spare.
+        store_bytes: the size of the log and the records on that disk.
+        contacts: the results of test calls to the other members.
+        etcd: the results of test calls to etcd's endpoints.
+        stalls: the recent stalls of any member.
+        code: a digest of each actor type's source.
+        compatible_with: the setting of that name, if it is set.
+        ruled: the types and methods that the node's access rules name, as `Type` and `Type:method`.
+        hosted: the types and methods that the node has, in the same form.
     """
 
     node_id: str
@@ -111,7 +130,13 @@ class Examination:
 
 
 def unmatched(ruled: Iterable[str], hosted: set[str], unlisted: set[str]) -> Iterator[str]:
-    """Describe the rules that match nothing; see `Examination`. unlisted: types whose methods are not known."""
+    """Yield a message for each access rule that names an unknown actor type or method.
+
+    Args:
+        ruled: the names in the rules, as `Type` or `Type:method`.
+        hosted: the types and methods that exist, in the same form.
+        unlisted: types that exist, but whose methods are not known. Their rules are not checked.
+    """
     for name in sorted({*ruled} - hosted):
         actor, _, method = name.partition(":")
         if actor not in unlisted and (not method or actor in hosted):
@@ -120,10 +145,10 @@ def unmatched(ruled: Iterable[str], hosted: set[str], unlisted: set[str]) -> Ite
 
 
 class Diagnosable(Protocol):
-    """The node behind the service."""
+    """The interface through which `DiagnosisService` reads its node."""
 
     async def examine(self, *, thoroughly: bool) -> Examination:
-        """Describe the node. thoroughly: measure it, and call the other members."""
+        """Return the node's description. With `thoroughly`, also measure the node, and call the other members."""
         ...
 
     @property
@@ -134,7 +159,12 @@ class Diagnosable(Protocol):
 
 @dataclass(eq=False, repr=False)
 class DiagnosisService(lite.DiagnosisBase):
-    """The service over one node. note: takes the reports of stalls. judge: see `Probation.verdict`."""
+    """Implements the gRPC service `orbit.lite.Diagnosis` on one node.
+
+    Attributes:
+        note: is called with each stall that another node or shard reports.
+        judge: returns whether an attempt of a call has crashed this node; see `Probation.verdict`.
+    """
 
     node_id: str
     node: Diagnosable
@@ -147,14 +177,14 @@ class DiagnosisService(lite.DiagnosisBase):
         return _ExaminationConverter.to_proto(await self.node.examine(thoroughly=examine_request.thoroughly))
 
     async def note_stall(self, stall: lite.Stall) -> lite.NoteStallResponse:
-        """Take another event loop's report."""
+        """Record another node's or shard's report that its event loop is blocked."""
         check_node(current_call())
         check_name(node_of(NodeId.parse(stall.node_id)))
         self.note(_StallConverter.from_proto(stall))
         return lite.NoteStallResponse()
 
     async def judge_attempt(self, judge_attempt_request: lite.JudgeAttemptRequest) -> lite.JudgeAttemptResponse:
-        """Say whether an attempt has cost this node its lease or its life."""
+        """Answer whether an attempt of a call has crashed an incarnation of this node, or cost it its lease."""
         check_node(current_call())
         asked = judge_attempt_request
         return lite.JudgeAttemptResponse(None if self.judge is None else await self.judge(asked.life, asked.mark))
@@ -166,13 +196,16 @@ class DiagnosisService(lite.DiagnosisBase):
 
 
 class DiagnosisClient:
-    """Asks the node behind `channel`. Raises OrbitError: Unimplemented from versions that have no Diagnosis."""
+    """The client of the gRPC service `orbit.lite.Diagnosis`.
+
+    Its methods raise OrbitError: Unimplemented if the node's release lacks the service.
+    """
 
     def __init__(self, channel: Any) -> None:
         self._stub = lite.DiagnosisStub(channel)
 
     async def examine(self, *, thoroughly: bool = True, timeout: float | None = None) -> Examination:
-        """Return what the node says about itself. Text is safe for a terminal."""
+        """Return the node's description and measurements. Their texts are safe to print on a terminal."""
         answer = await self._stub.examine(lite.ExamineRequest(thoroughly), timeout=timeout)
         return _ExaminationConverter.from_proto(answer)
 
@@ -188,7 +221,13 @@ async def send_stall(channel: Any, stall: Stall) -> None:
 
 
 async def judge_attempt(channel: Any, incarnation: str, record_id: str, *, timeout: float) -> bool | None:
-    """Return the verdict of the node behind `channel`; see `Probation.verdict`. Raises OrbitError."""
+    """Ask a node whether an attempt of a call has crashed one of its incarnations, or cost it its lease.
+
+    Return None if the node does not know the incarnation. Raises OrbitError.
+
+    Args:
+        record_id: the id of the attempt record, which a suspect call saves before it runs.
+    """
     request = lite.JudgeAttemptRequest(incarnation, record_id)
     answer = await lite.DiagnosisStub(channel).judge_attempt(request, timeout=timeout)
     return answer.is_guilty

@@ -20,7 +20,12 @@ _INTERVAL: Final = 5.0
 
 
 class Disk(NamedTuple):
-    """One file system. folder: the first of the store's folders on it. store_bytes: the size of all of them."""
+    """The measurements of one file system.
+
+    Attributes:
+        folder: the first of the store's folders on this file system.
+        store_bytes: the size of all the store's folders on it.
+    """
 
     folder: Path
     free_bytes: int
@@ -49,7 +54,7 @@ def measure_disks(folders: Iterable[Path]) -> list[Disk]:
 
 
 class DiskWatch:
-    """The metrics of the disks with these folders. A thread measures them, because a disk may hang."""
+    """Provides the metrics of the disks that these folders are on. A thread measures them, because a disk may hang."""
 
     def __init__(self, folders: Sequence[Path]) -> None:
         self._folders = folders

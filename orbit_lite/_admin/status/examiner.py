@@ -50,7 +50,7 @@ _EXPIRY = "orbit_tls_cert_expiry_seconds"
 
 
 class Examiner:
-    """Examines one node, and keeps its flight recorder; see `Diagnosable`."""
+    """Measures one node for `DiagnosisService`, and owns its flight recorder, the list of its recent events."""
 
     def __init__(self, node: Node, call_etcd: Callable[[], Awaitable[Sequence[Contact]]]) -> None:
         self._call_etcd = call_etcd
@@ -133,7 +133,10 @@ class Examiner:
         return replace(found, ruled=self._ruled, hosted=tuple(self._hosted()))
 
     async def _measure_disk(self) -> tuple[float | None, Disk | None]:
-        """See `_try_disk`. A hung disk reports the full timeout. Its thread stays blocked, so start no second one."""
+        """Run `_try_disk` on a thread, and return the duration of a write and the disk with the least room.
+
+        A hung disk reports the full timeout as its duration. Its thread stays blocked, so no second thread starts.
+        """
         if (folder := self._node.config.data_dir) is None:
             return None, None
         if self._writing is None or self._writing.done():
@@ -142,7 +145,7 @@ class Examiner:
         return self._writing.result() if done else (_PATIENCE, None)
 
     async def _call(self, view: NodeView) -> Contact:
-        """Call a member at the address that the cluster knows."""
+        """Make a test call to a member at the address that the cluster knows, and return the result."""
         name, address = str(view.node.id), view.node.url
         if not address:
             return Contact(node_id=name, address="", error="the cluster knows no address of it")
@@ -179,7 +182,10 @@ async def _loop_lag() -> float:
 
 
 def _try_disk(folder: Path) -> tuple[float | None, Disk | None]:
-    """Return how long a small write takes to reach the disk, and the disk with least room. None: the test failed."""
+    """Return the seconds that a small write takes to reach the disk, and the disk with the least room.
+
+    Either value is None if it could not be measured.
+    """
     disks = measure_disks(store_folders(folder)) or measure_disks([folder])
     tightest = min(disks, key=lambda disk: disk.free_bytes - disk.store_bytes, default=None)
     try:
@@ -196,10 +202,13 @@ def _try_disk(folder: Path) -> tuple[float | None, Disk | None]:
 
 
 class CodeDigests:
-    """by_type: a digest of the modules that define the actor's class, its bases and its state's class.
+    """Computes a digest of each actor type's source, so that `doctor` can find nodes that run different code.
 
-    Files are read when a type is registered: a deploy replaces them while the node still runs the old code. A type
-    without a source file has no digest.
+    Files are read when a type is registered, because a deploy replaces them while the node still runs the old code.
+
+    Attributes:
+        by_type: for each type, the digest of the modules that define its class, its bases and its state's class. A
+            type without a source file has no digest.
     """
 
     def __init__(self, registry: ActorRegistry) -> None:
@@ -220,7 +229,7 @@ class CodeDigests:
                 self.by_type[actor_type.name] = hashlib.sha256(b"".join(digests)).hexdigest()[:8]
 
     def _of(self, module: str) -> bytes:
-        """Return the digest of a module's file, whatever its lines end with; empty if it cannot be read."""
+        """Return the digest of a module's file, ignoring its line endings. Return b"" if the file cannot be read."""
         if module not in self._modules:
             self._modules[module] = b""
             with suppress(OSError):

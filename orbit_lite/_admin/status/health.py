@@ -1,4 +1,4 @@
-"""Keeps a node's health up to date with what the node can really do; `readiness` decides that."""
+"""Keeps the statuses of a node's gRPC health service up to date. The module `readiness` decides what they are."""
 
 from __future__ import annotations
 
@@ -20,10 +20,11 @@ READINESS = "readiness"
 
 
 class NodeHealth:
-    """Keeps `state` up to date.
+    """Keeps the statuses in a gRPC `HealthState` in line with the node's readiness and liveness.
 
-    facts: returns the node's present facts. interval: seconds between two updates for watchers; a caller of Check
-    always gets the present state.
+    Args:
+        facts: returns the current facts about the node.
+        interval: the seconds between two updates for watchers. A caller of Check always gets the current status.
     """
 
     def __init__(self, state: HealthState, facts: Callable[[], Facts], *, interval: float = 0.5) -> None:
@@ -39,7 +40,7 @@ class NodeHealth:
         self.refresh()
 
     def start(self, services: Iterable[str]) -> None:
-        """Add these services, and start notifying watchers of every change."""
+        """Report the node's readiness under these service names, too, and start notifying watchers of every change."""
         self._services = ("", READINESS, *services)
         self._told = None
         self.refresh()
@@ -50,7 +51,7 @@ class NodeHealth:
         return judge(self._facts())
 
     def refresh(self) -> None:
-        """Update the state if the verdict has changed. Until then, keep the statuses that the program set."""
+        """Update the statuses if the node's health has changed. Otherwise keep any status that the program set."""
         facts = self._facts()
         verdict = judge(facts)
         if verdict == self._told:

@@ -1,4 +1,7 @@
-"""The old form of a node's statistics: in NodeReport, and in the fields `transport` and `calls` of GetStatus."""
+"""Keeps the deprecated form of a node's statistics working: the fields `transport` and `calls`.
+
+`NodeReport` and the answer to GetStatus have these fields. They are now derived from metric samples.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from orbit_proto.orbit import lite
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EndpointReport:
-    """A node's connections to one endpoint, and their calls. average_latency: seconds."""
+    """Statistics of a node's connections and calls to one endpoint. `average_latency` is in seconds."""
 
     endpoint: str
     connections: int = 0
@@ -26,7 +29,7 @@ class EndpointReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportReport:
-    """A node's connections to others, and their calls, since its start. average_latency: seconds."""
+    """Statistics of a node's outgoing connections and calls since its start. `average_latency` is in seconds."""
 
     total_connections: int = 0
     total_requests: int = 0
@@ -49,7 +52,10 @@ class MethodReport:
 
 
 class Given(tuple[Sample, ...]):  # noqa: SLOT001  (it needs attributes)
-    """The samples of a NodeReport whose old fields were given, and do not follow from the samples."""
+    """A tuple of metric samples that also carries explicit values for the deprecated `transport` and `calls`.
+
+    `NodeReport` returns those values instead of deriving them from the samples.
+    """
 
     transport: TransportReport
     calls: tuple[MethodReport, ...]
@@ -94,7 +100,10 @@ _QUANTILES = {"0.5": "p50", "0.9": "p90", "0.99": "p99", "1": "max"}
 
 
 def calls_of(samples: Iterable[Sample]) -> tuple[MethodReport, ...]:
-    """Return gRPC's methods, then those of actors. Latencies are those of the successful calls, if there are any."""
+    """Derive a report for each method from metric samples: first the gRPC methods, then the methods of actors.
+
+    The latencies are those of a method's successful calls, if it has any.
+    """
     if isinstance(samples, Given):
         return samples.calls
     numbers = [number for sample in samples if sample.name.startswith(tuple(_FAMILIES)) for number in sample.numbers()]
@@ -128,7 +137,7 @@ def _from_wire(cls: Any, proto: object, **others: object) -> Any:
 
 
 def status_fields(samples: Iterable[Sample]) -> dict[str, Any]:
-    """Return the old fields of a GetStatusResponse."""
+    """Return the deprecated fields `transport` and `calls` for a GetStatusResponse, derived from metric samples."""
     transport = transport_of(samples)
     endpoints = [lite.EndpointStats(**_to_wire(one)) for one in transport.endpoints]
     return {
@@ -138,7 +147,7 @@ def status_fields(samples: Iterable[Sample]) -> dict[str, Any]:
 
 
 def samples_of(answer: lite.GetStatusResponse) -> tuple[Sample, ...]:
-    """Return the samples for the answer of a node that sends none, but the old fields."""
+    """Return `NodeReport.samples` for the answer of an old node, which sends only `transport` and `calls`."""
     endpoints = tuple(_from_wire(EndpointReport, one) for one in answer.transport.endpoints)
     transport = _from_wire(TransportReport, answer.transport, endpoints=endpoints)
     return Given.of((), transport, (_from_wire(MethodReport, one) for one in answer.calls))

@@ -33,11 +33,15 @@ _LONGEST_PROBLEM = 300
 
 @dataclass(slots=True)
 class WatchedMember:
-    """What the watching node knows about one member.
+    """The data that a node has collected about one member by polling it.
 
-    seconds: by Unix time of the watching node. last: end of the last of them, by the member's own clock. activity: its
-    latest answer; None: there was none. errors: its latest logged errors. missed: consecutive unanswered polls.
-    is_silent: it seems to be down.
+    Attributes:
+        seconds: the member's calls in each second, by the Unix time of the polling node.
+        last: the end of the latest of those seconds, by the member's own clock.
+        activity: the member's latest answer, or None if it has never answered.
+        errors: the member's latest logged errors.
+        missed: how many polls in a row the member has not answered.
+        is_silent: the member seems to be down.
     """
 
     view: NodeView
@@ -51,10 +55,16 @@ class WatchedMember:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterState:
-    """All that an overview shows. now: Unix time. voters, leader, term: Raft state; None or 0 if there is none.
+    """All the data from which `overview` builds its JSON.
 
-    recorded: the first scheduled calls, with their actors. recorded_count: how many there are in all.
-    schedules: the marks of schedules, which may be among those.
+    Attributes:
+        now: the Unix time of the poll.
+        voters: the Raft voters, or None without Raft.
+        leader: the Raft leader, or None if there is none.
+        term: the Raft term, or 0 without Raft.
+        recorded: the first scheduled calls, each with its actor.
+        recorded_count: how many scheduled calls there are in all.
+        schedules: the schedule flags, which are dormant calls that stand for schedules. `recorded` may have them, too.
     """
 
     cluster_id: str
@@ -76,7 +86,7 @@ class ClusterState:
 
 
 def overview(state: ClusterState) -> dict[str, Json]:
-    """Return the state as the page and `top` expect it. Durations are milliseconds, timestamps are Unix time."""
+    """Return the cluster's state as JSON for the admin page and `top`. Durations are milliseconds, times Unix time."""
     last = int(state.now) - 1  # by now, all nodes have counted it
     span = range(last - KEPT_SECONDS + 1, last + 1)
     members = sorted(state.members, key=lambda member: short_name(member.view.node.id))  # the same on all pages
@@ -113,7 +123,7 @@ def _node(member: WatchedMember, state: ClusterState, span: range) -> Json:
     condition = "down" if member.is_silent else state_of(view)
     problems = () if activity is None or member.is_silent else activity.problems
     if stalls := [one for one in state.stalls if not one.has_ended and one.node_id == str(view.node.id)]:
-        condition, problems = "up", (_told(stalls[-1]),)  # it lives, although it is silent
+        condition, problems = "up", (_told(stalls[-1]),)  # the node is alive, although it does not answer
     if condition == "up" and problems:
         condition = "not ready"
     is_voter = state.voters is not None and view.node.id in state.voters
@@ -160,13 +170,16 @@ def _events(state: ClusterState) -> list[Json]:
 
 
 def _calls(seconds: Mapping[int, ActiveSecond], span: range) -> list[Json]:
-    """Return the calls in each second; None for those before the first that is known."""
+    """Return a node's number of calls for each second of `span`, with None before the first second that is known."""
     begin, nothing = min(seconds, default=span.stop), ActiveSecond(0)
     return [sum(seconds.get(at, nothing).latencies.values()) if at >= begin else None for at in span]
 
 
 def _load(histories: Sequence[Mapping[int, ActiveSecond]], span: range) -> Json:
-    """Return the calls of all nodes together, one number a second; None where there is none."""
+    """Return the whole cluster's load charts: calls, errors, median and 99th percentile for each second of `span`.
+
+    A value is None where there is no data.
+    """
     begin = min((min(seconds) for seconds in histories if seconds), default=span.stop)
     calls, errors, median, slow = list[Json](), list[Json](), list[Json](), list[Json]()
     for at in span:
@@ -195,7 +208,7 @@ def _types(members: Sequence[WatchedMember]) -> list[Json]:
 
 
 def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
-    """Return what the methods did in the last minute: those that fail first, then the slowest."""
+    """Return each method's calls, errors and latencies in the last minute: failing methods first, then the slowest."""
     parts: dict[str, list[ActiveMethod]] = {}
     for activity in answers:
         for method in activity.methods:
@@ -218,7 +231,10 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
 
 
 def _plain_name(method: str) -> str:
-    """Return `ship` for a workflow's `ship$start`. Its other calls stay apart, since a `ship$wait` may take long."""
+    """Return a method's display name: `ship` for a workflow's `ship$start`, and `ship (wait)` for its `ship$wait`.
+
+    Those calls are counted separately, because a wait may take long.
+    """
     name, _, operation = method.removesuffix("$start").partition("$")
     return f"{name.removesuffix('.')} ({operation})" if operation else name
 

@@ -23,7 +23,7 @@ __all__ = ["ClusterWatch"]
 _LATER = 0.2
 #: Members that are asked a second, on average. A larger cluster is polled less often than each second.
 _RATE = 50
-#: Seconds in which a node must answer, for each second between two polls, and at most.
+#: A poll's timeout: this many seconds for each second between two polls, and the upper limit.
 _PATIENCE, _LONGEST = 0.7, 3.0
 #: The watch stops after this many seconds without a viewer.
 _IDLE_LOOKS = 5
@@ -32,7 +32,12 @@ _MEMORY = 30.0
 
 
 class ClusterWatch:
-    """activity: this node's, since a second. state: returns what the node knows itself, together with these members."""
+    """Polls all members for their activity while anybody watches, and provides the cluster's state as JSON.
+
+    Args:
+        activity: returns this node's own activity since a Unix time.
+        state: takes the time and the polled members, and returns the cluster's state with this node's own data added.
+    """
 
     def __init__(
         self,
@@ -56,7 +61,7 @@ class ClusterWatch:
 
     @property
     def silent(self) -> frozenset[NodeId]:
-        """The members that did not answer the last poll; empty some time after it."""
+        """The members that did not answer the last poll. The set is empty if that poll is too old to count."""
         if time.monotonic() - self._looked > _MEMORY:
             return frozenset()
         return frozenset(node_id for node_id, member in self._members.items() if member.is_silent)

@@ -1,8 +1,8 @@
-"""Tells operators what the scheduled calls of workflows are for.
+"""Describes to operators what the internal scheduled calls of workflows are for.
 
-They all call the method WORKFLOW. Their first argument is an operation of `workflows.messages`. A *mark* is a call that
-only stands for a schedule, or for a failed, queued or running run. Its time lies in the year 9999, and serves only to
-find it.
+All of them call the method WORKFLOW, and their first argument is an operation of `workflows.messages`. Some are
+*dormant calls*, which only stand for a schedule, or for a failed, queued or running run. The time of a dormant call
+lies in the year 9999, and serves only to find the call.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _PURPOSES = {
 
 
 def purpose_of(call: LaterCall) -> str:
-    """Return what the call's target does for a workflow, or "" for a call that user code has scheduled."""
+    """Return a phrase that describes a workflow's internal scheduled call, or "" for a call from user code."""
     if is_schedule(call):
         return f"runs {quote(json.loads(call.arguments)[1])} on a schedule"
     if _is_waiting_flag(call):
@@ -41,7 +41,11 @@ def purpose_of(call: LaterCall) -> str:
 
 
 def next_time_of(scheduled: RecordedCall) -> int | None:
-    """Return when the call's purpose is next due, in Unix milliseconds; None if it is parked, 0 if it has no time."""
+    """Return the time that operators see for a scheduled call, in Unix milliseconds.
+
+    For a schedule this is its next run, and for a failed run its expiry. Return None if the call is parked, and 0 if it
+    has no meaningful time.
+    """
     call = scheduled.call
     if scheduled.at is None or call.method != WORKFLOW:
         return scheduled.at
@@ -53,7 +57,7 @@ def next_time_of(scheduled: RecordedCall) -> int | None:
 
 
 def is_schedule(call: LaterCall) -> bool:
-    """Return whether the call is the mark of a schedule."""
+    """Return whether a scheduled call is a schedule flag: the dormant call that stands for a workflow's schedule."""
     return call.method == WORKFLOW and call.due == SCHEDULE_DUE
 
 
@@ -62,5 +66,5 @@ def _is_waiting_flag(call: LaterCall) -> bool:
 
 
 def is_waiting_work(scheduled: RecordedCall) -> bool:
-    """Return whether operators see the call as waiting. The deletion of an ended run counts only if it fails."""
+    """Return whether to show a scheduled call as waiting work. Deleting an ended run counts only if it fails."""
     return purpose_of(scheduled.call) != _PURPOSES["expire"] or scheduled.at is None or scheduled.attempts > 0

@@ -20,9 +20,13 @@ NEEDS_RESTART = "the node is embedded in a program, and cannot restart itself"
 class ConsensusFacts:
     """A node's state in its cluster's consensus.
 
-    failure: why it no longer takes part; "" = it still does. is_member: the cluster's configuration names it.
-    was_member: it did before. waits: why it has not joined its cluster yet. lacks: why it does not have the cluster's
-    state yet. has_leader: some node leads, so a quorum exists.
+    Attributes:
+        failure: why the node no longer takes part, or "" if it still does.
+        is_member: the cluster's configuration names the node.
+        was_member: the configuration has named the node before.
+        waits: why the node has not joined its cluster yet.
+        lacks: why the node does not have the cluster's state yet.
+        has_leader: some node leads, so a quorum exists.
     """
 
     failure: str = ""
@@ -35,12 +39,15 @@ class ConsensusFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The current facts about a node.
+    """The current facts about a node, from which `judge` decides whether it is ready and live.
 
-    refusal: why no member of the cluster admits it; "" = one does, or there is none. consensus: None for a node without
-    consensus. is_late: the event loop has lagged for some time. superseded: why it no longer hosts actors; "" = it
-    still does. has_lease: its directory lets it run actors now. records: why it cannot use the records of durable
-    actors; "" = it can.
+    Attributes:
+        refusal: why no member of the cluster admits the node. It is "" if a member does, or there is no other member.
+        is_late: the event loop has lagged for some time.
+        superseded: why the node no longer hosts actors, or "" if it still does.
+        has_lease: the directory lets the node run actors now.
+        records: why the node cannot use the records of durable actors, or "" if it can.
+        consensus: the node's state in Raft, or None for a node without Raft.
     """
 
     is_starting: bool = False
@@ -61,7 +68,12 @@ class Facts:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """problems: why the node is not ready, one sentence each, the cause first. is_live: it needs no restart."""
+    """Whether a node is ready and live.
+
+    Attributes:
+        problems: why the node is not ready, one sentence each, the cause first.
+        is_live: the node needs no restart.
+    """
 
     problems: tuple[str, ...] = ()
     is_live: bool = True

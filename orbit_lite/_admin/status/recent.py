@@ -25,7 +25,12 @@ _LATE_IN_A_ROW = 3
 
 
 class Recent:
-    """Records one node's history. samples, standing: return the current values."""
+    """Records one node's calls, changes in the cluster, and event loop lag, once a second.
+
+    Args:
+        samples: returns the node's current metrics.
+        standing: returns the cluster's current leader and members.
+    """
 
     def __init__(self, samples: Callable[[], Iterable[Sample]], standing: Callable[[], Standing]) -> None:
         self.activity = Activity()
@@ -43,7 +48,7 @@ class Recent:
 
     @property
     def is_late(self) -> bool:
-        """Whether callers should prefer another node."""
+        """Whether the event loop has lagged so much that callers should prefer another node."""
         return self.lag >= _LATE
 
     def samples(self) -> Iterator[Sample]:

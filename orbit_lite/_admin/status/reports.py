@@ -34,7 +34,11 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """What a node tells another one about itself. incarnation: differs with every start of the node."""
+    """The identity with which a node introduces itself to another node.
+
+    Attributes:
+        incarnation: a number that differs with every start of the node.
+    """
 
     node: NodeInfo
     cluster_id: str
@@ -44,11 +48,14 @@ class Announcement:
 @old_calls.node_report
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeReport:
-    """A node's state.
+    """A node's report on its own state.
 
-    uptime: seconds. python: implementation and version that runs it. problems: why it is not ready to work, one
-    sentence each; warnings: why it may soon be unready. samples: the metrics of all its parts since its start; plain
-    numbers if they came over the network.
+    Attributes:
+        python: the implementation and version of Python that runs the node.
+        uptime: the seconds since the node started.
+        problems: why the node is not ready to work, one sentence each.
+        warnings: why the node may soon be unready.
+        samples: the metrics of all its parts since its start. They are plain numbers if they came over the network.
     """
 
     node: NodeInfo
@@ -64,7 +71,7 @@ class NodeReport:
 
     @property
     def metrics(self) -> dict[str, float]:
-        """The samples as Prometheus writes them, name and labels → value."""
+        """The samples as a dict. Each key is a name with its labels, as Prometheus writes them."""
         return {number.series: number.value for sample in self.samples for number in sample.numbers()}  # type: ignore[misc]
 
     @property
@@ -80,7 +87,12 @@ class NodeReport:
 
 @dataclass(frozen=True, slots=True)
 class ActorListing:
-    """Active actors, up to the caller's limit. total: how many there are."""
+    """A list of a node's active actors.
+
+    Attributes:
+        actors: the actors, up to the caller's limit.
+        total: how many active actors there are, regardless of the limit.
+    """
 
     actors: tuple[ActorView, ...]
     total: int
@@ -88,12 +100,17 @@ class ActorListing:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ActorReport:
-    """What a cluster knows of an actor.
+    """Everything that a cluster knows about one actor.
 
-    view: what it does now; None: it is not active. home: the node where it is active. silent: nodes that did not
-    answer, where it may be active. version: counts the changes of its state; 0: it has none. state: as JSON text; empty
-    if the queried node cannot read it. state_bytes: its size. in_doubt: an external transaction whose outcome it
-    awaits.
+    Attributes:
+        view: what the actor is doing now, or None if it is not active.
+        home: the node on which the actor is active.
+        silent: the nodes that did not answer. The actor may be active on one of them.
+        version: counts the changes of the actor's state; 0 if it has no saved state.
+        state: the state as JSON text. It is empty if the queried node cannot read it.
+        state_bytes: the size of the saved state.
+        in_doubt: the id of an external transaction whose outcome the actor awaits.
+        calls: the actor's scheduled calls.
     """
 
     view: ActorView | None = None
@@ -109,7 +126,12 @@ class ActorReport:
 
 @dataclass(frozen=True, slots=True)
 class TransactionListing:
-    """Transactions, the oldest first. silent: nodes that did not answer, and may know of more."""
+    """A list of a cluster's transactions.
+
+    Attributes:
+        transactions: the transactions, the oldest first.
+        silent: the nodes that did not answer, and may know of more transactions.
+    """
 
     transactions: tuple[TransactionView, ...]
     silent: tuple[str, ...] = ()
@@ -127,15 +149,18 @@ class DrainSummary:
 
 
 class AnnounceRequestConverter(Converter[Announcement, lite.AnnounceRequest]):
-    """The announcement of the node that calls."""
+    """Converts the calling node's `Announcement` to and from the request of Announce."""
 
 
 class AnnounceResponseConverter(Converter[Announcement, lite.AnnounceResponse]):
-    """The announcement of the node that answers."""
+    """Converts the answering node's `Announcement` to and from the reply of Announce."""
 
 
 class NodeReportConverter(Converter[NodeReport, lite.GetStatusResponse], unused=["transport", "calls"]):
-    """The first release has no samples, and reads and writes `transport` and `calls` in their place."""
+    """Converts a `NodeReport` to and from the reply of GetStatus.
+
+    The first release has no samples, and reads and writes the fields `transport` and `calls` instead.
+    """
 
     uptime = Field("uptime_ms", MILLISECONDS)
     samples = Custom(["samples"], lambda samples: [samples_to_proto(samples)], samples_in)
@@ -160,7 +185,7 @@ class ActorViewConverter(Converter[ActorView, lite.ActorView]):
 
 
 class ActorListingConverter(Converter[ActorListing, lite.ListActorsResponse]):
-    """The answer to ListActors."""
+    """Converts an `ActorListing` to and from the reply of ListActors."""
 
 
 def _scheduled_to_proto(scheduled: RecordedCall) -> lite.RecordedCall:
@@ -178,7 +203,7 @@ class ActorReportConverter(Converter[ActorReport, lite.GetActorResponse]):
 
 
 def _resolution_in(view: Fields) -> Resolution | None:
-    """Return the resolution in a transaction's view. Only the view has the id."""
+    """Read the operator's decision, if any, from a TransactionView message. The id comes from the view itself."""
     id = text(view, "id")
     return optional(view, "resolution", lambda said: Resolution(id, said.commit, said.operator, said.reason, said.at))
 
@@ -191,4 +216,4 @@ class TransactionViewConverter(Converter[TransactionView, lite.TransactionView])
 
 
 class TransactionListingConverter(Converter[TransactionListing, lite.ListTransactionsResponse]):
-    """The answer to ListTransactions."""
+    """Converts a `TransactionListing` to and from the reply of ListTransactions."""

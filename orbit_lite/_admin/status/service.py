@@ -41,7 +41,7 @@ _LONGEST_REASON = 1_000
 
 
 class DrainOutcome(Protocol):
-    """A DrainSummary, or anything with the same properties."""
+    """The result of a drain: how many calls finished, and how many were cancelled. `DrainSummary` implements it."""
 
     @property
     def finished_calls(self) -> int: ...
@@ -50,7 +50,7 @@ class DrainOutcome(Protocol):
 
 
 class NodeAdministration(Protocol):
-    """A node as its administration sees it."""
+    """The interface through which `NodeAdminService` reads and changes its node."""
 
     async def status(self) -> NodeReport:
         """Return the node's current state."""
@@ -61,11 +61,11 @@ class NodeAdministration(Protocol):
         ...
 
     async def actors(self, addressable_type: str | None, limit: int | None) -> ActorListing:
-        """Return the active actors of one type or of all; limit None: the node's default."""
+        """Return the node's active actors of one type, or of all types. Without `limit`, the node's default applies."""
         ...
 
     async def view(self, reference: AddressableReference) -> ActorView | None:
-        """Return an actor if it is active on this node."""
+        """Return what an actor is doing on this node, or None if it is not active here."""
         ...
 
     async def actor(self, reference: AddressableReference) -> ActorReport:
@@ -81,9 +81,12 @@ class NodeAdministration(Protocol):
         parked: bool,
         after: AddressableReference | None = None,
     ) -> Sequence[AddressableReference]:
-        """Return actors whose state the cluster keeps. prefix: filters their keys. after: ended the page before.
+        """Return actors of a type that have a saved state.
 
-        parked: instead return those with scheduled calls that are no longer retried.
+        Args:
+            prefix: return only actors whose key begins with this text.
+            parked: instead return the actors with scheduled calls that are no longer retried.
+            after: the last actor of the previous page.
         """
         ...
 
@@ -94,17 +97,21 @@ class NodeAdministration(Protocol):
     async def transactions(
         self, id: str, limit: int | None, *, in_doubt: bool, resolved: bool, here: bool
     ) -> TransactionListing:
-        """Return transactions; see ListTransactionsRequest."""
+        """Return the open transactions, or those that the arguments select; see ListTransactionsRequest."""
         ...
 
     async def resolve(self, id: str, *, is_commit: bool, operator: str, reason: str) -> TransactionView:
-        """Decide how a transaction ends. Return its resulting state."""
+        """Commit or abort a transaction by an operator's decision. Return its resulting state."""
         ...
 
     async def drain(self, timeout: float | None, *, stop: bool) -> DrainOutcome:
-        """Take no new work, and finish running work within `timeout` seconds (None = the node's own). stop: then end.
+        """Accept no new work, and finish the running work.
 
         Do not wait for the call that asks for the drain: it is in flight itself.
+
+        Args:
+            timeout: the seconds that running work gets. None uses the node's own limit.
+            stop: stop the node afterwards.
         """
         ...
 
@@ -118,9 +125,10 @@ class NodeAdministration(Protocol):
 
 
 class NodeAdminService(lite.NodeAdminBase):
-    """The service over one node.
+    """Implements the gRPC service `orbit.lite.NodeAdmin` on one node.
 
-    allow_remote: let callers on other machines make changes, and see the state of actors.
+    Args:
+        allow_remote: let callers on other machines make changes, and see the state of actors.
     """
 
     def __init__(self, administration: NodeAdministration, *, allow_remote: bool = False) -> None:
@@ -191,7 +199,7 @@ class NodeAdminService(lite.NodeAdminBase):
     async def resolve_transaction(
         self, resolve_transaction_request: lite.ResolveTransactionRequest
     ) -> lite.TransactionView:
-        """Decide how a transaction ends."""
+        """Commit or abort a transaction by an operator's decision."""
         self._check_caller("resolve transactions")
         state = fields(resolve_transaction_request)
         view = await self._administration.resolve(

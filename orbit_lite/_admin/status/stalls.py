@@ -1,4 +1,4 @@
-"""The recent stalls of event loops that a node knows of: its own, its shards', and those that other members report."""
+"""Keeps the recent stalls of event loops: those of this node and its shards, and those that other members report."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ _log = logging.getLogger("orbit_lite.node.watchdog")
 
 #: How many stalls are kept, and for how many seconds after their last report.
 _KEPT, _REMEMBERED = 20, 600.0
-#: Seconds without a report after which a stall is over, because its process is.
+#: Seconds without a report after which a stall counts as ended, because its process must have ended.
 _SILENCE: Final = 3.0
 
 
 class Stalls:
-    """Any thread may use it."""
+    """A thread-safe list of the recent periods in which an event loop in the cluster was blocked."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._known: dict[tuple[str, float], tuple[float, Stall]] = {}  # with the time of the last report
 
     def note(self, stall: Stall) -> None:
-        """Take a report. Log the first one of each stall."""
+        """Record the latest report of a stall. Log a warning if the stall is new."""
         with self._lock:
             is_new = self._known.pop(key := (stall.node_id, stall.at), None) is None
             self._known[key] = time.monotonic(), stall
