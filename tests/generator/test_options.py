@@ -149,7 +149,7 @@ def test_what_has_no_options_is_refused_with_its_cause(shop):
 def test_descriptors_that_a_later_command_replaced_are_named_with_the_cure(make):
     first, second = make("syntax = 'proto3'; message M {}"), make("syntax = 'proto3'; message Other {}")
     shutil.copy(second.folder / "descriptors.binpb", first.folder)
-    with pytest.raises(SymbolNotFound, match=r"descriptors\.binpb of \w+ does not describe M: .* to one command"):
+    with pytest.raises(SymbolNotFound, match=r"descriptors\.binpb of \w+ does not describe M\. .* to one command"):
         options_of(first.module().M)
 
 
