@@ -1,4 +1,4 @@
-"""Write the object of an extension."""
+"""Write the line of a generated module that creates the `Extension` object for a protobuf extension."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from orbit_lite.codec.descriptors import described_in
 
 
 def extension_object(scope: Scope, full_name: str, field: pb.FieldDescriptorProto) -> str:
-    """Return the source of an `Extension`."""
+    """Return the Python source that assigns an `Extension` object to the extension's name in the module."""
     pool = scope.schema.pool
     outer = full_name.rpartition(".")[0]
     meta, type_name = described_in(pool, outer, scope.schema.extension_rules[full_name], field)
@@ -34,7 +34,7 @@ def extension_object(scope: Scope, full_name: str, field: pb.FieldDescriptorProt
 
 
 def _extended_hint(scope: Scope, full_name: str) -> str:
-    """Return the classes of an extended message. Only type checkers import them."""
+    """Return the annotation for the message that an extension extends. Only type checkers import its classes."""
     classes = []
     if is_in_betterproto(full_name):  # `options_of` returns these classes
         module = scope.module("betterproto.lib.google.protobuf", for_checkers=True)

@@ -19,7 +19,7 @@ PACKAGE = "orbit_proto"
 
 @dataclass(eq=False, repr=False)
 class _NamedFile(Message):
-    """The name of a FileDescriptorProto."""
+    """A FileDescriptorProto of which only the name is decoded."""
 
     name: str = betterproto.string_field(1)
 
@@ -47,14 +47,15 @@ def has_file(name: str) -> bool:
 
 
 def overlaps(file: pb.FileDescriptorProto) -> bool:
-    """Return whether a file declares a name of the library, as each of its files does, and each copy of them."""
+    """Return whether a file declares any name that the library declares, as a copy of a library file does."""
     return file.package.startswith("orbit.") and any(_pool().find(full_name) for full_name, _ in declared(file))
 
 
 def covers(pool: DescriptorPool, file: pb.FileDescriptorProto) -> bool:
-    """Return whether the library declares everything that a file of the pool declares, and in the same way.
+    """Return whether the library declares everything that a user's file declares, and in the same way.
 
-    That holds for a copy from an earlier release or from Orbit-RS, but not for a copy with an added field.
+    The library's classes can then replace the file's classes. This is true for a copy from an earlier release or from
+    Orbit-RS, but not for a copy with an added field.
     """
     if not file.package.startswith("orbit.") or any(extensions_of(file)):
         return False

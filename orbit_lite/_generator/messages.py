@@ -1,4 +1,4 @@
-"""Write the classes of messages and enums."""
+"""Write the Python source of the classes for messages and enums."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from orbit_lite.errors import quote
 
 _TIMES = {"google.protobuf.Timestamp": "datetime", "google.protobuf.Duration": "timedelta"}
 _WRAPPED = {f"google.protobuf.{cls.__name__}": kind for cls, kind in WRAPPERS.items()}
-#: For a name that hides one of the base class without harm.
+#: Silences mypy for a field or an enum member that harmlessly hides an attribute of its base class.
 _HIDES = "  # type: ignore[assignment, misc, unused-ignore]"
 
 
@@ -91,9 +91,9 @@ def field_source(
     """Return the annotation of a field or an extension, and the arguments of `generated.field` that declare it.
 
     Args:
-        outer: the full name of the message or package in which it is declared.
-        description: its metadata and the name of its type, as from `described`.
-        attributes: the names in its class, which may hide builtins.
+        outer: the full name of the message or package in which the field is declared.
+        description: the field's metadata and the full name of its type, as `described` returns them.
+        attributes: the attribute names of the field's class, which may hide builtins.
     """
 
     def scalar(kind: str) -> str:
@@ -143,7 +143,7 @@ def _values(enum: pb.EnumDescriptorProto) -> dict[str, int]:
 
 
 def _default(scope: Scope, message: str, field: pb.FieldDescriptorProto, kind: str, type_name: str) -> Any:
-    """Return what a scalar of proto2 or an edition reads as while it is not set."""
+    """Return the default value of a scalar field in proto2 or an edition: its `[default = …]`, or the type's own."""
     text = get(field, "default_value", "")
     try:
         if kind == "enum" and type_name != "google.protobuf.NullValue":

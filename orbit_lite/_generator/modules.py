@@ -20,7 +20,7 @@ from orbit_lite.errors import quote
 #: File beside the modules: a FileDescriptorSet with all files and their imports, for `reflection_services`.
 DESCRIPTORS = "descriptors.binpb"
 
-#: Is in every module that we write, and that betterproto's plugin wrote.
+#: Shows that a module may be overwritten. Our modules contain this text, and so do those of betterproto's plugin.
 GENERATED_NOTICE = "# This file has been @generated"
 
 _WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
@@ -34,7 +34,10 @@ _WRITERS: dict[type, Callable[[Scope, str, Any], str]] = {
 def files_of(
     descriptors: Sequence[bytes], sources: Sequence[str] = (), *, nullable: bool = False, standalone: bool = False
 ) -> dict[Path, bytes]:
-    """Return the files by their path in the output folder. The arguments and errors are those of `Schema`."""
+    """Return the content of each generated file, by its path in the output folder.
+
+    The arguments are passed to `Schema`, which describes them. Raises DecodeError and DescriptorError.
+    """
     schema = Schema(descriptors, sources, nullable=nullable, standalone=standalone)
     files = {Path(DESCRIPTORS): schema.descriptor_set}
     for package in schema.packages.values():
@@ -45,7 +48,10 @@ def files_of(
 
 
 def sources_of(module: bytes) -> set[str]:
-    """Return the names of the .proto files in the head of a module that we wrote, or betterproto's plugin."""
+    """Return the names of the .proto files that a generated module lists in its header comment.
+
+    The module may come from this generator or from betterproto's plugin.
+    """
     found = re.search(r"^# sources:(.*(?:\n#   .*)*)", module.decode(errors="replace"), re.MULTILINE)
     return {name.strip() for name in re.split(r", |\n#", found[1])} - {""} if found else set()
 
@@ -69,7 +75,7 @@ def _module(scope: Scope) -> str:
 
 
 def _aliases(scope: Scope) -> str:
-    """Return the source that offers the library's classes under the names that they would have in this module."""
+    """Return assignments that re-export the library's classes, under the names that generated copies would have."""
     package = scope.package
     home = scope.module(f"{library.PACKAGE}.{package.name}")
     lines = []

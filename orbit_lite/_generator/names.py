@@ -1,4 +1,7 @@
-"""The Python names of what a .proto file declares: those of betterproto's generator, wherever they were right."""
+"""Choose Python names for the declarations of a .proto file.
+
+The names are the same as from betterproto's generator, except where its names were wrong or collided.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +18,25 @@ from betterproto.compile.naming import pythonize_enum_member_name
 
 from orbit_lite.codec import Message
 
-#: `load` and `dump` are common names of fields, and no other method needs the two that they hide.
+#: Names that a field must not have. `load` and `dump` are allowed: they are common, and no other method calls them.
 OF_MESSAGES = frozenset(dir(Message)) - {"load", "dump"}
 OF_STUBS = frozenset({"channel", "timeout", "deadline", "metadata"})
 #: The builtins that generated modules use. An extension of such a name would hide them in all classes.
 OF_MODULES = frozenset({"bool", "bytes", "dict", "float", "int", "list", "str"})
-#: With `is_integer` of later Pythons, so that the output does not depend on the interpreter.
+#: Names that an enum member must not have. `is_integer` of later Pythons is included, so all Pythons give one output.
 _OF_ENUMS = frozenset(dir(betterproto.Enum)) | {"is_integer", "mro", "_value_map_", "_member_map_"}
 _OF_OUR_ENUMS = frozenset({"_full_name", "_proto_names", "_by_json_name"})
 
 
 def distinct(wanted: Mapping[str, str], reserved: Iterable[str] = ()) -> dict[str, str]:
-    """Return a Python name for each name of a .proto file. wanted: the one that it gets unless that is taken.
+    """Return a different Python name for each name of a .proto file.
 
-    A name that needs no change goes first. A loser keeps its own spelling, or gets a suffix.
+    If several names want the same Python name, a name that needs no change gets it. Each other name keeps its spelling
+    from the .proto file, or gets a suffix.
+
+    Args:
+        wanted: the preferred Python name for each name of the .proto file.
+        reserved: Python names that must not be used.
     """
     taken, names = set(reserved), {}
     order = sorted(wanted, key=lambda name: (wanted[name] != name, name.count("."), name))
@@ -48,25 +56,26 @@ def distinct(wanted: Mapping[str, str], reserved: Iterable[str] = ()) -> dict[st
 
 
 def of_class(name: str) -> str:
-    """Return the wanted name of a class: `OrderItem` for `Order.Item`."""
+    """Return the preferred Python name of a message, enum or service class: `OrderItem` for `Order.Item`."""
     wanted = pascal_case(name)
     return sanitize_name(wanted if wanted[:1].isalpha() else f"X{wanted}")
 
 
 def of_attributes(names: Iterable[str], reserved: Iterable[str] = ()) -> dict[str, str]:
-    """Return the names of fields or methods."""
+    """Return distinct snake_case names for the fields or methods of one class, by their names in the .proto file."""
     return distinct({name: safe_snake_case(name) for name in names}, reserved)
 
 
 def of_extensions(names: Iterable[str], reserved: Iterable[str]) -> dict[str, str]:
-    """Return the names of a module's extensions: `order_gift` for `Order.gift`."""
+    """Return the Python name of each extension in a module: `order_gift` for `Order.gift`."""
     return distinct({name: safe_snake_case(name.replace(".", "_")) for name in names}, {*reserved, *OF_MODULES})
 
 
 def of_members(enum: str, values: Mapping[str, int]) -> dict[str, str]:
     """Return the names of an enum's members, without the prefix that repeats the enum's name."""
     prefixes, first = [f"{snake_case(enum).upper()}_"], next(iter(values))
-    # A longer prefix, such as JOB_STATE_ in State. The NO_ACCESS_ of a single value is part of its meaning.
+    # Also remove a longer prefix, such as JOB_STATE_ in the enum State. But keep a prefix that only one value has, such
+    # as NO_ACCESS_ in the enum Access: it is part of that value's meaning.
     head, found, rest = first.partition(prefixes[0])
     is_shared = len(values) > 1 and all(name.startswith(head + found) for name in values)
     if found and (is_shared or rest in ("UNSPECIFIED", "UNKNOWN")):
@@ -80,14 +89,14 @@ def of_members(enum: str, values: Mapping[str, int]) -> dict[str, str]:
 
 
 def former_members(enum: str, values: Mapping[str, int]) -> dict[str, int]:
-    """Return the names that betterproto's generator gave to exactly one value."""
+    """Return an enum's numbers by the member names that betterproto's generator gave them, without ambiguous names."""
     former = [(pythonize_enum_member_name(name, enum), number) for name, number in values.items()]
     uses = Counter(name for name, _ in former)
     return {name: number for name, number in former if uses[name] == 1}
 
 
 def of_request(package: str, type_name: str, *, streams: bool) -> str:
-    """Return the name of a method's first argument, which betterproto derives from how it imports the type."""
+    """Return the name of a method's request argument, as betterproto's generator derives it from the request's type."""
     with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # it calls `os.path.commonprefix`
         reference = get_type_reference(
             package=package,

@@ -1,10 +1,10 @@
-"""How earlier releases adapted the output of betterproto's plugin."""
+"""Adapt modules from betterproto's plugin to orbit-lite's base classes, as the generator of earlier releases did."""
 
 import re
 
 _BASE = re.compile(r"^(class \w+)\(betterproto\.(Message|ServiceStub)\):$", re.MULTILINE)
-#: The loop in generated stubs that forwards replies. Closing its generator would leave the inner one, which holds the
-#: call open, to the garbage collector.
+#: Matches the loop in a generated stub that forwards replies. That loop does not close the inner generator, so the call
+#: would stay open until the garbage collector runs.
 _REPLIES = re.compile(
     r"^        async for response in (self\._(?:unary|stream)_stream\(\n(?: {12}.+\n)+ {8}\)):\n {12}yield response$",
     re.MULTILINE,

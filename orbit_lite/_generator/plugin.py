@@ -41,7 +41,7 @@ class _Response(Message):
 
 
 def main() -> None:
-    """Answer the CodeGeneratorRequest on stdin."""
+    """Read a CodeGeneratorRequest from stdin, and write the CodeGeneratorResponse to stdout."""
     if sys.argv[1:] or sys.stdin.isatty():
         sys.exit("this is a plugin of protoc and buf: protoc --orbit-lite_out=OUT_DIR FILE...")
     response = _Response("", _PROTO3_OPTIONAL | _EDITIONS, EDITION_PROTO2, EDITION_2024)

@@ -27,12 +27,17 @@ __all__ = ["DESCRIPTORS", "Generated", "ToolsMissing", "generate", "read_tree"]
 
 
 class ToolsMissing(ConfigurationError):
-    """There is no protoc."""
+    """The compiler protoc is not installed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Generated:
-    """The generated files, by their path in the output folder, and protoc's warnings, one per line."""
+    """The result of generating a package, before any file is written.
+
+    Attributes:
+        files: the content of each file, by its path in the output folder.
+        warnings: the lines that protoc has printed as warnings.
+    """
 
     files: dict[Path, bytes]
     warnings: tuple[str, ...]
@@ -46,10 +51,13 @@ def generate(
     Args:
         sources: paths of files in a folder of `include`, or their names as in an import.
         include: the folders in which imports are looked up. The library's own files come after them.
-        nullable: see `Schema`.
-        standalone: neither the library's files nor its classes are used.
+        nullable: whether an unset field with presence reads as None (`--unset none`).
+        standalone: whether to use neither the library's .proto files nor its classes.
 
-    Raises ToolsMissing, IoError if a file does not exist, and ParseError with protoc's lines `file:line:column: …`.
+    Raises:
+        ToolsMissing: protoc is not installed.
+        IoError: a file does not exist.
+        ParseError: protoc has failed. The message has its lines, in the form `file:line:column: …`.
     """
     protoc = _find_protoc()
     found = [_find(source, include) for source in sources]
@@ -110,7 +118,7 @@ def _find(source: str, include: Sequence[Path]) -> str:
 
 
 def _import_name(found: str, include: Sequence[Path]) -> str:
-    """Return the name that protoc gives a result of `_find`: its path within the first folder that contains it."""
+    """Return the name by which protoc knows a source file: its path within the first folder that contains it."""
     for folder in map(os.path.abspath, include):
         if Path(found).is_relative_to(folder):
             return Path(found).relative_to(folder).as_posix()
@@ -118,7 +126,7 @@ def _import_name(found: str, include: Sequence[Path]) -> str:
 
 
 def _read(file: Path) -> bytes:
-    """Return a generated file as it was written: git may have given a module other line ends."""
+    """Return a generated file's content. In a module, undo git's conversion of line ends to CRLF."""
     content = file.read_bytes()
     return content.replace(b"\r\n", b"\n") if file.suffix == ".py" else content
 
@@ -133,14 +141,21 @@ def read_tree(root: Path) -> dict[Path, bytes]:
 
 
 def state_of(target: Path, content: bytes) -> str:
-    """Return `missing`, `differs`, or "" if the file is up to date. Raises IoError if it must not be overwritten."""
+    """Compare a file on disk with its newly generated content.
+
+    Returns:
+        "missing", "differs", or "" if the file is up to date.
+
+    Raises:
+        IoError: the file cannot be read, or is a hand-written module, which must not be overwritten.
+    """
     try:
         found = _read(target)
     except FileNotFoundError:
         return "missing"
     except OSError as error:
         raise IoError(f"cannot read {quote(str(target))!r}: {error.strerror}") from error
-    # An empty __init__.py only makes its folder a package; an existing one does that as well.
+    # An empty __init__.py only makes its folder a package, so any existing __init__.py will do.
     if found == content or (target.suffix == ".py" and not content):
         return ""
     if target.suffix == ".py" and found.strip() and GENERATED_NOTICE.encode() not in found:
@@ -149,7 +164,14 @@ def state_of(target: Path, content: bytes) -> str:
 
 
 def check_sources(target: Path, content: bytes, include: Sequence[Path]) -> list[str]:
-    """Return a warning for each .proto file that an existing module loses. Raises IoError if that file still exists."""
+    """Check whether overwriting a module would drop the classes of .proto files from which it was generated before.
+
+    Returns:
+        A warning for each dropped .proto file.
+
+    Raises:
+        IoError: a dropped file still exists in a folder of `include`, so the user has probably forgotten it.
+    """
     lost = sorted(sources_of(_read(target)) - sources_of(content))
     if forgotten := [name for name in lost if any((folder / name).is_file() for folder in include)]:
         raise IoError(

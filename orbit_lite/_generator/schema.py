@@ -1,4 +1,4 @@
-"""What a set of descriptors declares, by package, and where each class will be."""
+"""Decide what to generate from a set of descriptors: which files are needed, and each class's module and name."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from orbit_lite.errors import quote
 PROVIDED = frozenset({*WELL_KNOWN, "google.protobuf.NullValue"})
 EDITION_PROTO2, EDITION_2023, EDITION_2024 = 998, 1000, 1001
 
-#: The lists in a descriptor, with their field numbers, of which the path of a comment consists.
+#: The repeated fields of each kind of descriptor, with the numbers by which SourceCodeInfo locates a comment.
 _CHILDREN: dict[type, dict[str, int]] = {
     pb.FileDescriptorProto: {"message_type": 4, "enum_type": 5, "service": 6, "extension": 7},
     pb.DescriptorProto: {"field": 2, "nested_type": 3, "enum_type": 4, "extension": 6},
@@ -43,7 +43,7 @@ class _SourceCodeInfo(Message):
 
 @dataclass(eq=False, repr=False)
 class _File(Message):
-    """A FileDescriptorProto whose other fields stay as they are."""
+    """A FileDescriptorProto of which only the comments are decoded. Its other fields are kept as unknown fields."""
 
     source_code_info: _SourceCodeInfo | None = betterproto.message_field(9, optional=True)
 
@@ -61,9 +61,12 @@ class Package:
     """A protobuf package, which becomes one module.
 
     Attributes:
-        declarations: descriptors by full name.
-        classes: Python names by full name. A service has two entries, whose keys end in .Stub and .Base.
-        extensions: Python names by full name.
+        name: the package's dotted name in the .proto files.
+        path: the parts of the module's path in the output folder.
+        files: the names of the .proto files that contribute to the module.
+        declarations: the descriptors of its messages, enums, services and extensions, by full name.
+        classes: the Python names of classes, by full name. A service has two keys, which end in .Stub and .Base.
+        extensions: the Python names of extensions, by full name.
         of_library: the keys of `declarations` and `classes` whose classes are taken from orbit_proto.
         children: the names of its subpackages, which become attributes of the module.
     """
@@ -79,13 +82,14 @@ class Package:
 
 
 class Schema:
-    """The packages of some serialized FileDescriptorProtos. Raises DecodeError and DescriptorError.
+    """The packages to generate from serialized FileDescriptorProtos. Raises DecodeError and DescriptorError.
 
     Args:
-        sources: the files to take, with all that they import; none for all files.
-        nullable: the classes read None for an unset field with presence. If `sources` also names a file of the
-            library, or a copy of such a file, this implies `standalone`.
-        standalone: no class is taken from orbit_proto. This is how orbit_proto itself is generated.
+        files: the serialized descriptors.
+        sources: the names of the files to generate, together with all that they import. If empty, all files.
+        nullable: whether an unset field with presence reads as None. If `sources` also names a file of the library, or
+            a copy of such a file, this implies `standalone`.
+        standalone: whether to take no class from orbit_proto. This is how orbit_proto itself is generated.
     """
 
     def __init__(
@@ -95,7 +99,7 @@ class Schema:
         self.pool = DescriptorPool()
         self.packages: dict[str, Package] = {}
         self.comments: dict[str, str] = {}
-        self.extension_rules: dict[str, Rules] = {}  # those of the file that declares the extension
+        self.extension_rules: dict[str, Rules] = {}  # by extension: the rules of the file that declares it
         self._imports: dict[str, list[str]] = {}
         self._files = dict(map(self._read, files))
         if unknown := [name for name in sources if name not in self._files]:
@@ -131,7 +135,10 @@ class Schema:
         return file.name, file
 
     def _files_of_library(self, needed: Sequence[str]) -> set[str]:
-        """Return the files whose classes the library has. Such a class cannot hold a class that is generated here."""
+        """Return the needed files whose classes can be taken from orbit_proto.
+
+        A file that uses a type generated here is left out, because the library's class cannot hold that type.
+        """
         found = {name for name in needed if library.covers(self.pool, self._files[name])}
         while altered := {name for name in found if not found.issuperset(self._files_used_by(name))}:
             found -= altered
@@ -212,12 +219,12 @@ def is_in_betterproto(full_name: str) -> bool:
 
 
 def _classes_of(name: str, item: Any) -> tuple[str, ...]:
-    """Return the names under which `Package.classes` has a message, enum or service."""
+    """Return the keys of a message, an enum or a service in `Package.classes`. A service has two keys."""
     return (f"{name}.Stub", f"{name}.Base") if isinstance(item, pb.ServiceDescriptorProto) else (name,)
 
 
 def _paths(descriptor: Any, path: tuple[int, ...], scope: str) -> Iterator[tuple[tuple[int, ...], str]]:
-    """Yield the path and the full name of all that is declared within a descriptor."""
+    """Yield the path in SourceCodeInfo and the full name of each declaration within a descriptor, at any depth."""
     for attribute, number in _CHILDREN.get(type(descriptor), {}).items():
         for index, child in enumerate(get(descriptor, attribute, ())):
             place = (*path, number, index), f"{scope}.{get(child, 'name', '')}".removeprefix(".")

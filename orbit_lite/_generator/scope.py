@@ -1,4 +1,7 @@
-"""How the source of one module refers to classes and builtins, so that no name of the schema can hide them."""
+"""Choose the names by which a generated module refers to imports, classes and builtins.
+
+A schema may use any name, such as `list` or `datetime`, and must not hide a name that the generated code needs.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,10 @@ _WIDTH = 120
 
 
 class Scope:
-    """The imports of one module. Each starts with an underscore and a letter, as no class, field or method does."""
+    """Collects the imports of one generated module, and gives each import an alias.
+
+    An alias starts with an underscore and a letter. No generated class, field or method has such a name.
+    """
 
     def __init__(self, schema: Schema, package: Package) -> None:
         self.schema = schema
@@ -24,19 +30,27 @@ class Scope:
 
     @property
     def runtime(self) -> str:
-        """The name of `orbit_lite.codec.generated`."""
+        """The alias by which the generated module refers to `orbit_lite.codec.generated`."""
         return self._imported("import orbit_lite.codec.generated", "orbit")
 
     def module(self, path: str, *, for_checkers: bool = False) -> str:
-        """Return the name of an installed module. for_checkers: the name is never evaluated."""
+        """Add an import of an installed module, and return its alias.
+
+        Args:
+            path: the module's dotted name.
+            for_checkers: whether only type checkers need the import, because the alias is never evaluated.
+        """
         return self._imported(f"import {path}", path.rpartition(".")[2], for_checkers=for_checkers)
 
     def builtin(self, name: str, attributes: Container[str]) -> str:
-        """Return the name of a builtin within a class that has these attributes."""
+        """Return how to spell a builtin inside a class: with its module if an attribute or a subpackage hides it."""
         return f"{self.module('builtins')}.{name}" if name in attributes or name in self.package.children else name
 
     def type(self, full_name: str, *, for_checkers: bool = False) -> str:
-        """Return the name of a message's or an enum's class. It may be evaluated only after the import."""
+        """Return the expression for the class of a message or an enum, and add the import that it needs.
+
+        The generated code may evaluate this expression only after the whole module has been imported.
+        """
         if full_name in PROVIDED:
             module = "orbit_lite.codec.well_known" if self.schema.nullable else "orbit_lite.codec.well_known.default"
             return f"{self.module(module)}.{full_name.rpartition('.')[2]}"
@@ -64,7 +78,10 @@ class Scope:
         return self.imports[statement]
 
     def docstring(self, full_name: str) -> list[str]:
-        """Return the comment above a declaration as a docstring and an empty line, or nothing."""
+        """Return the source lines of a declaration's docstring, which is its comment in the .proto file.
+
+        An empty line follows the docstring. The list is empty if the declaration has no comment.
+        """
         text = inspect.cleandoc("\n" + self.schema.comments[full_name].replace("\r\n", "\n")).strip()
         text = "".join(one if one == "\n" else repr(one)[1:-1] for one in text).replace('"""', r"\"\"\"")
         end = "\n" if "\n" in text or text.endswith('"') else ""
@@ -72,12 +89,12 @@ class Scope:
 
 
 def block(head: str, body: Iterable[str]) -> str:
-    """Return a compound statement."""
+    """Return the source of a compound statement: `head:` and the indented body, or `pass` for an empty body."""
     return f"{head}:\n" + indent("\n".join(body).strip("\n") or "pass", "    ")
 
 
 def listed(opening: str, items: Iterable[str], closing: str = ")") -> str:
-    """Return items in brackets: on one line if that fits into a method, else each on its own."""
+    """Return items in brackets, separated by commas: on one line if that fits in a method, else one item a line."""
     items = list(items)
     line = f"{opening}{', '.join(items)}{closing}"
     if len(line) <= _WIDTH - 8 and "\n" not in line:

@@ -1,4 +1,4 @@
-"""Write the stub and the base class of a service, in the shape of betterproto's, which is grpclib's."""
+"""Write the source of a service's stub and base class. They have the same shape as betterproto's, for grpclib."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from orbit_lite.codec.descriptors import MethodDescriptor
 
 
 def service_classes(scope: Scope, full_name: str, service: pb.ServiceDescriptorProto) -> str:
-    """Return the source of both classes."""
+    """Return the source of a service's stub class and of its base class."""
     methods = scope.schema.pool.service(full_name).methods
     stub, base = (scope.package.classes[f"{full_name}.{role}"] for role in ("Stub", "Base"))
     in_stub = names.of_attributes((method.name for method in methods), names.OF_STUBS)
@@ -46,7 +46,12 @@ def _hint(scope: Scope, type_name: str, streams: bool, *containers: str) -> str:
 
 
 def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], start: list[str]) -> str:
-    """Return the stub's method. start: its first lines."""
+    """Return the source of the stub's method for one RPC.
+
+    Args:
+        attributes: the Python names of all methods of the stub, by their names in the .proto file.
+        start: the first lines of the method's body, such as its docstring.
+    """
     request = names.of_request(scope.package.name, method.input_type, streams=method.client_streaming)
     taken = _hint(scope, method.input_type, method.client_streaming, "AsyncIterable", "Iterable")
     returned = _hint(scope, method.output_type, method.server_streaming, "AsyncIterator")
@@ -58,7 +63,7 @@ def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], st
     parameters = ["self", f"{request}: {taken}", "*", *(f"{name}: {hint} = None" for name, hint in options.items())]
     types = [method.input_type] * method.client_streaming + [method.output_type]
     arguments = [repr(method.path), request, *map(scope.type, types), *(f"{name}={name}" for name in options)]
-    if method.server_streaming:  # whoever closes this generator must close the inner one, which holds the call
+    if method.server_streaming:  # closing this generator must also close the inner generator, which ends the call
         loop = block("async for _reply in _replies", ["yield _reply"])
         closing = block(f"async with {scope.module('contextlib')}.aclosing(_replies)", [loop])
         body = [listed(f"_replies = self._{_cardinality(method)}(", arguments), closing]
@@ -68,7 +73,7 @@ def _call(scope: Scope, method: MethodDescriptor, attributes: dict[str, str], st
 
 
 def _handlers(scope: Scope, method: MethodDescriptor, name: str, start: list[str]) -> Iterator[str]:
-    """Yield the method that users override, and the handler around it."""
+    """Yield the source of an RPC's two methods in the base class: the method that users override, and its caller."""
     request = names.of_request(scope.package.name, method.input_type, streams=method.client_streaming)
     taken = _hint(scope, method.input_type, method.client_streaming, "AsyncIterator")
     returned = _hint(scope, method.output_type, method.server_streaming, "AsyncIterator")

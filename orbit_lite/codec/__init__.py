@@ -1,4 +1,4 @@
-"""Protobuf bytes ⇄ betterproto messages, for any message class, exact to protobuf's specification.
+"""Encode and decode any betterproto message class, exactly as protobuf's specification says.
 
 betterproto provides the dataclasses. Its runtime is not used: it accepts broken bytes and is slow. The codec reads each
 class once (plan.py) and compiles two straight-line functions for it (encoder.py, decoder.py, compile.py).

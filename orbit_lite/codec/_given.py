@@ -1,6 +1,6 @@
-"""Accept the values that programs give for a field, beyond the types of its annotation.
+"""Let repeated fields and maps accept more than lists and dicts, such as tuples, generators and numpy arrays.
 
-numpy is never imported. A program that has one of its values has imported it already.
+This module never imports numpy. A program that passes a numpy value has imported numpy already.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ def is_numpy(value: object, class_name: str) -> bool:
 
 
 def list_to_keep(value: Any) -> Any:
-    """Return what a repeated field stores for a given value: a list, so that it can be read and sent many times.
+    """Convert a value that is assigned to a repeated field into a list, so that it can be read and sent many times.
 
-    A value that is no collection stays as it is. The encoder refuses it, and names the field.
+    A value that is no collection is returned unchanged. The encoder refuses it later, and names the field.
     """
     if isinstance(value, _KEPT) or not isinstance(value, Iterable):
         return value
@@ -35,7 +35,10 @@ def list_to_keep(value: Any) -> Any:
 
 
 def list_to_send(value: Any) -> list[Any]:
-    """Return the items of a repeated field, and leave its value unchanged. Raises TypeError."""
+    """Return the items of a repeated field as a list, without changing the field's value.
+
+    Raises TypeError if the value is no collection, or is an iterator, which reading would use up.
+    """
     if isinstance(value, Iterator):
         raise TypeError(f"expected a list, found {type(value).__name__}, which can be read only once")
     items = list_to_keep(value)

@@ -1,7 +1,8 @@
 """The base of the classes that `generate --unset none` writes: a field with presence is None while it is not set.
 
-These messages are ordinary dataclasses. No read creates a sub-message, so a sub-message is present unless it is None.
-An assignment stores the value as it is, and only a class with a oneof has a hook, which clears the other members.
+These messages are ordinary dataclasses. A read never creates a sub-message, so a sub-message is present unless it is
+None. An assignment stores the value unchanged. Only a class with a oneof has a `__setattr__` hook, which clears the
+other members.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class NullableMessage(Message):
     __pydantic_config__ = {"ser_json_bytes": "base64", "val_json_bytes": "base64"}  # noqa: RUF012
 
     def _orbit_check(self) -> None:
-        # So pydantic refuses a request with a number out of range, and no later call fails for it.
+        # This makes pydantic refuse a request with a number out of range, which would otherwise fail when it is sent.
         check_own_values(self)
 
     def _orbit_assign(self, name: str, value: Any) -> None:

@@ -1,7 +1,10 @@
-"""A fast path for long lists of flat messages (see MessagePlan): one loop, without a call or a `__dict__` for each row.
+"""Speed up long lists of small messages: one compiled loop handles all items, with no call or `__dict__` for each item.
 
-The reader takes rows below 128 bytes. It leaves all others, and all errors, to the ordinary decoder. The writer adds up
-each row's size, and fills in its length afterwards. In the sources, `m.attr0` is the attribute whose name is `n0`.
+The items are called *rows*. Their class must be *flat*: it has only single scalar fields (see `MessagePlan`).
+
+The reader takes rows below 128 bytes. It leaves larger rows, and all errors, to the ordinary decoder. The writer adds
+up each row's size, and fills in its length afterwards. In the source code here, `m.attr0` stands for the attribute
+whose name is the value of `n0`.
 """
 
 from __future__ import annotations
@@ -17,11 +20,12 @@ from orbit_lite.codec.wire import INNER, LEN, ONE_BYTE, SECOND, THIRD, Fault, he
 from orbit_lite.fast import FAST
 
 ENABLED = FAST and sys.implementation.name == "cpython"  # PyPy's JIT compiler inlines the ordinary functions
-#: Shorter lists do not repay the compilation.
+#: The shortest list that takes this path. For shorter lists, compiling the loop costs more than it saves.
 LEAST_ROWS = 4
 _PLAIN_VARINTS = ("int32", "int64", "uint32", "uint64", "enum")
 
-# `b` has the row and one more byte, so that no field needs a test for the end. CPython allocates no small `q`.
+# `b` is a copy of the row plus one byte, so that no field needs a test for the end. `q` is the position in `b`. It is
+# small, and CPython does not allocate small integers.
 _READ = """\
 def read(buf, pos, end, depth, items):
   try:
@@ -65,7 +69,10 @@ m.attr{i} = {value}"""
 
 
 def may_have_rows(field: FieldPlan) -> bool:
-    """Return whether the field is a list of messages. Their class is examined when the first long list comes."""
+    """Return whether a field may use this fast path, as a list of messages with a one-byte tag.
+
+    Whether the messages' class is flat is checked later, when the first long list occurs.
+    """
     is_list = field.label is Label.REPEATED and field.kind == "message" and not field.delimited
     return ENABLED and is_list and field.number < 16
 
@@ -75,9 +82,14 @@ def _tag(field: FieldPlan) -> int:
 
 
 def rows_reader_source(plan: MessagePlan, number: int, decode: object) -> tuple[str, dict[str, object]]:
-    """Return the source of `read` and its free names. It appends the rows from the tag at `pos`, and returns their end.
+    """Return the source of the function `read`, and the values of its free names.
 
-    decode: the class's ordinary decoder, which merges the rest of a row from an unexpected tag on.
+    `read` decodes consecutive rows from the tag at `pos`, appends them to `items`, and returns where they end.
+
+    Args:
+        plan: the plan of the rows' class.
+        number: the number of the repeated field.
+        decode: the class's ordinary decoder. After an unexpected tag, it merges the rest of that row.
     """
     tag, tests = tag_of(number, LEN), []
     names = {"fresh": starmap(object.__new__, repeat((plan.cls,))), "decode": decode}
@@ -101,7 +113,10 @@ def rows_reader_source(plan: MessagePlan, number: int, decode: object) -> tuple[
 
 
 def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, object]]:
-    """Return the source of `write(rows, out)` and its free names. It appends to `out` and returns True, if it can."""
+    """Return the source of the function `write(rows, out)`, and the values of its free names.
+
+    `write` appends the encoded rows to `out` and returns True. If the rows need the ordinary encoder, it returns False.
+    """
     tag = tag_of(number, LEN)
     names: dict[str, object] = {"c": plan.cls, "h": head_table(tag), "t": varint(tag), "varint": varint}
     names |= {"inner": INNER, "last": ONE_BYTE}

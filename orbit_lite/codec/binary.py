@@ -21,11 +21,13 @@ _DEFAULT_LIMITS = CodecLimits()
 
 
 def encode(message: betterproto.Message) -> bytes:
-    """Return the message's bytes: known fields by number, then the unknown ones it was decoded with.
+    """Return the message's bytes: the known fields by number, then the unknown fields that it was decoded with.
 
-    The message is not changed, not even by reading it. encoder.py says which fields count as present.
-    Raises EncodeError when a field holds a value that its type cannot carry, TypeError when `message` is not a
-    betterproto message.
+    Encoding does not change the message, and stores no defaults in it. encoder.py says which fields count as present.
+
+    Raises:
+        EncodeError: a field holds a value that its type cannot carry.
+        TypeError: `message` is not a betterproto message.
     """
     codec = codec_of(type(message))
     try:
@@ -46,12 +48,15 @@ def decode(cls: type[M], buffer: bytes | bytearray | memoryview, *, limits: Code
     try:
         return codec_of(cls).decode(buffer, 0, len(buffer), limits.max_depth)  # type: ignore[no-any-return]  # an M
     except (Fault, RecursionError):
-        pass  # the second attempt has the notes that the first may have lacked, and knows the offset of a fault
+        pass  # retry with a NotedBuffer: groups and required fields need it, and it gives an error's exact offset
     return _decode_with_notes(cls, buffer, limits.max_depth)
 
 
 def encoder_of(cls: type[M]) -> Callable[[object], bytes]:
-    """Return `encode` for one class, without the lookup. It raises EncodeError for objects of other classes."""
+    """Return a function like `encode` for one class, which need not look up the codec on each call.
+
+    The function raises EncodeError for objects of other classes.
+    """
     write = codec_of(cls).encode
 
     def encode_one(message: object) -> bytes:
@@ -69,7 +74,7 @@ def encoder_of(cls: type[M]) -> Callable[[object], bytes]:
 
 
 def decoder_of(cls: type[M]) -> Callable[[bytes], M]:
-    """Return `decode` for one class, without the lookup and with the default limits."""
+    """Return a function like `decode` for one class, which need not look up the codec. It uses the default limits."""
     read, depth = codec_of(cls).decode, _DEFAULT_LIMITS.max_depth
 
     def decode_one(data: bytes) -> M:

@@ -1,11 +1,11 @@
-"""Compile the functions of a message class when they are first needed, and keep them on the class.
+"""Compile the encoder and decoder of a message class when they are first needed, and keep them on the class.
 
-This module has the only `exec` of the package. The source it runs contains only generated identifiers and integers.
-Names from a schema, which a peer may have sent by reflection, are values in the functions' globals, never source.
-An attribute `attr0` in the source gets the name that the global `n0` holds, after compilation.
+This module has the only `exec` of the package. The source that it runs contains only generated identifiers and
+integers. Names from a schema, which a peer may have sent by reflection, never enter the source: they are values in the
+function's globals. After compilation, an attribute `attr0` in the source is renamed to the value of the global `n0`.
 
-Classes that derive from codec.Message also get an `__init__`. It takes the arguments of a dataclass's, in the same
-order, and writes the instance's `__dict__` directly. Fields that are not given stay out of it.
+Classes that derive from codec.Message also get an `__init__`. It takes the same arguments as a dataclass's `__init__`,
+and writes the instance's `__dict__` directly. A field that is not passed gets no entry there.
 """
 
 from __future__ import annotations
@@ -37,7 +37,11 @@ Reader = Callable[..., Any]  # (buffer, pos, end, depth, value so far or None) �
 
 
 class Codec:
-    """The functions of one class: encode(message) and decode(buffer, pos, end, depth, message so far or None)."""
+    """The compiled functions of one message class. Each function is compiled on first use.
+
+    `encode(message)` returns bytes. `decode(buffer, pos, end, depth, into)` returns a message; `into` is the message to
+    merge into, or None.
+    """
 
     def __init__(self, cls: type[betterproto.Message]) -> None:
         self.cls = cls
@@ -53,21 +57,25 @@ class Codec:
 
     @functools.cached_property
     def store(self) -> Callable[..., None]:
-        """The constructor of a lean class, without its call of `__post_init__`."""
+        """The function that stores field values in a codec.Message: its constructor without `__post_init__`."""
         return constructor_of(self.cls, plan_of(self.cls), hook=False)
 
 
 def codec_of(cls: type[betterproto.Message]) -> Codec:
     """Return the codec of a class. Raises TypeError when the class is not a betterproto message."""
     codec: Codec | None = getattr(cls, "_orbit_codec", None)
-    if codec is None or codec.cls is not cls:  # a parent's
+    if codec is None or codec.cls is not cls:  # an inherited codec belongs to the base class
         codec = Codec(cls)
         cls._orbit_codec = codec  # type: ignore[attr-defined]
     return codec
 
 
 def constructor_of(cls: type[betterproto.Message], plan: MessagePlan, *, hook: bool) -> Callable[..., None]:
-    """Return an `__init__` for a class with this plan. hook: it calls `__post_init__`."""
+    """Compile and return the `__init__` of a message class.
+
+    Args:
+        hook: whether the `__init__` calls the class's `__post_init__`.
+    """
     names = [item.name for item in dataclasses.fields(cls)]  # type: ignore[arg-type]  # each message class is one
     construct = _compiled("construct", *constructor_source(plan, names, hook=hook))
     code = construct.__code__
@@ -79,7 +87,12 @@ def constructor_of(cls: type[betterproto.Message], plan: MessagePlan, *, hook: b
 
 
 def _compiled(function: str, source: str, values: dict[str, object]) -> Callable[..., Any]:
-    """Return the function of this name that the source defines. values: those of its free names."""
+    """Compile source code, and return the function that it defines.
+
+    Args:
+        function: the name of the function in the source.
+        values: the values of the source's free names. Each FieldPlan is replaced by the function for that field.
+    """
     # PyPy treats the values in a module's dictionary as constants, which makes the codec nine times as fast.
     names = vars(ModuleType("orbit_lite.codec.compiled"))
     for name, value in values.items():
@@ -92,9 +105,14 @@ def _compiled(function: str, source: str, values: dict[str, object]) -> Callable
 
 
 def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Callable[..., Any]:
-    """Return the function `encode` for a sub-message, or `decode` for any non-scalar value.
+    """Return the function that compiled code calls to encode a sub-message, or to decode any non-scalar value.
 
-    Messages may be recursive. So a sub-message gets a stand-in, which replaces `names[name]` at its first call.
+    Messages may be recursive, so a sub-message's function cannot be compiled yet. This returns a stub, which compiles
+    the function at its first call and stores it as `names[name]`.
+
+    Args:
+        function: "encode" or "decode".
+        names: the globals of the compiled code.
     """
     if field.label is Label.MAP and function == "decode":
         return _entry_reader(field)
@@ -112,7 +130,7 @@ def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Calla
 
 
 def _of_rows(function: str, plan: MessagePlan, number: int) -> Callable[..., Any] | None:
-    """Return the fast path for a long list of such messages, or None if they have none."""
+    """Compile the fast path (_rows.py) for long lists of a message class. Return None if the class is not flat."""
     if not plan.flat:
         return None
     if function == "decode":
@@ -165,9 +183,11 @@ def _read_duration(buffer: bytes, pos: int, end: int, depth: int, value: timedel
 
 
 def constructor_source(plan: MessagePlan, names: Sequence[str], *, hook: bool) -> tuple[str, dict[str, object]]:
-    """Return the source of `construct(self, a0=unset …)`, one argument per name, and the values of its free names.
+    """Return the source of a message's constructor `construct(self, a0=unset, …)`, and the values of its free names.
 
-    hook: call `__post_init__` at the end.
+    Args:
+        names: the names of the fields, in the order of the arguments.
+        hook: whether the constructor calls `__post_init__` at its end.
     """
     fields = {field.name: field for field in plan.fields}
     free: dict[str, object] = {"unset": UNSET, "list_to_keep": list_to_keep, "second_member": _second_member}
@@ -191,10 +211,10 @@ def constructor_source(plan: MessagePlan, names: Sequence[str], *, hook: bool) -
 
 
 def _store_argument(i: int, field: FieldPlan, plan: MessagePlan) -> str:
-    """Return code that stores the argument `a{i}` if it was given."""
+    """Return code that stores the argument `a{i}` in its field, unless the caller left it out."""
     is_optional = plan.unset[field.name] is None
     absences = ["None", "unset"] if is_optional else ["unset"]
-    # In other fields, released programs read back the None that they gave. The encoder skips it.
+    # Other fields store a None, because released programs read it back. The encoder skips it.
     if not is_optional and (plan.nullable or (field.oneof is not None and hasattr(plan.cls, "_full_name"))):
         absences.append("None")
     value = f"a{i} if type(a{i}) is list else list_to_keep(a{i})" if field.label is Label.REPEATED else f"a{i}"
@@ -209,7 +229,10 @@ def _store_argument(i: int, field: FieldPlan, plan: MessagePlan) -> str:
 
 
 def _second_member(message: Any, first: str, second: str) -> ValueError:
-    """Return the error for two members of a oneof. `dataclasses.replace` does not tell which of them is the new one."""
+    """Return the error for a constructor call that sets two members of one oneof.
+
+    Neither member can win, because `dataclasses.replace` passes both and does not tell which is new.
+    """
     oneof = message._orbit_fields[first].oneof
     return ValueError(
         f"{type(message).__name__} takes one member of its oneof {oneof!r}, and got {first} and {second}. "

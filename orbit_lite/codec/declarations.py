@@ -39,7 +39,7 @@ __all__ = [
 _IDENTIFIER = re.compile(r"[A-Za-z_][A-Za-z0-9_]*", re.ASCII)
 _KINDS: Final = {int(kind): str(kind.name).removeprefix("TYPE_").lower() for kind in pb.FieldDescriptorProtoType}
 
-#: Feature → the attribute of Rules that it sets, and the value that turns it off.
+#: For each feature of an edition: the attribute of Rules that it sets, and the feature's value that means False.
 _FEATURES: Final = {
     "field_presence": ("explicit", 2),
     "repeated_field_encoding": ("packed", 2),
@@ -51,13 +51,13 @@ _FEATURES: Final = {
 #: Types that a map's keys cannot have.
 _NO_KEYS = frozenset({"float", "double", "bytes", "enum", "message", "group"})
 
-#: protoc itself stops at 32.
+#: The most levels of messages that are declared inside each other. protoc has the same limit.
 _MAX_NESTING = 32
 
-#: Characters of a full name. Each declaration repeats the names of its package and of the messages around it.
+#: The most characters in a full name. Each declaration repeats the names of its package and of the messages around it.
 _LONGEST_NAME = 1000
 
-#: Fields of one message. The time to build a dataclass grows with the square of their number.
+#: The most fields in one message. The time to build a dataclass grows with the square of their number.
 _MOST_FIELDS = 4000
 
 
@@ -68,7 +68,7 @@ class DescriptorError(SerializationError):
 
 
 class SymbolNotFound(DescriptorError):
-    """No file of the pool declares the name; the message suggests similar ones."""
+    """No file of the pool declares the name. The error's message suggests similar names."""
 
     code = Status.NOT_FOUND
     orb_code = "ORB-1506"
@@ -85,7 +85,7 @@ class Rules:
     utf8: bool = True  # strings are checked
 
     def of(self, features: Any) -> Rules:
-        """Return these rules with the changes of a FeatureSet; None changes nothing."""
+        """Return these rules as a FeatureSet of an edition overrides them. With None, return them unchanged."""
         if features is None:
             return self
         changes = {}
@@ -103,18 +103,21 @@ def rules_of(file: pb.FileDescriptorProto) -> Rules:
 
 
 def get(message: Any, name: str, default: Any) -> Any:
-    """Return a field's value. betterproto's own read would store a default in the message and take 10 µs."""
+    """Return the value of a descriptor's field, or `default` if it is unset.
+
+    An attribute read through betterproto would store a default in the message, and take 10 µs.
+    """
     value = raw_state(message)[name]
     return default if value is UNSET or value is None else value
 
 
 def given(message: Any) -> set[str]:
-    """Return the names of the fields that were on the wire, those with default values included."""
+    """Return the names of the fields that are set in a decoded message, even if they are set to their defaults."""
     return {name for name, value in raw_state(message).items() if value is not UNSET and value is not None}
 
 
 def option(descriptor: Any, name: str, default: Any) -> Any:
-    """Return one of a descriptor's options."""
+    """Return the value of a standard option of a descriptor, such as `deprecated`, or `default` if it is unset."""
     options = get(descriptor, "options", None)
     return default if options is None else get(options, name, default)
 
@@ -130,7 +133,7 @@ def kind_of(field: pb.FieldDescriptorProto) -> str:
 
 
 def is_repeated(field: pb.FieldDescriptorProto) -> bool:
-    """Return whether the field is repeated; map fields are."""
+    """Return whether the field is repeated. A map field counts as repeated."""
     return bool(get(field, "label", 1) == 3)
 
 
@@ -141,7 +144,7 @@ def is_required(field: pb.FieldDescriptorProto) -> bool:
 
 
 def is_group(rules: Rules, field: pb.FieldDescriptorProto) -> bool:
-    """Return whether the field's messages stand between group tags, unless it is a map."""
+    """Return whether a message field is encoded as a group, between a start tag and an end tag. Not for map fields."""
     return kind_of(field) == "group" or (kind_of(field) == "message" and rules.of(features_of(field)).delimited)
 
 

@@ -1,22 +1,24 @@
-"""Write the source of the straight-line function that decodes messages of one class.
+"""Write the source of a function that decodes one message class. Code made for the class is faster than a generic loop.
 
-`decode(buf, pos, end, depth, m)` reads `buf[pos:end]` into a new message or merges it into `m`, as protobuf does it:
-scalars are replaced, repeated fields extended, sub-messages merged. `buf` may continue after `end`: the function checks
-after each field whether the value reached past it. depth: how many levels may still be nested inside.
+`decode(buf, pos, end, depth, m)` reads `buf[pos:end]` into a new message, or merges it into `m` as protobuf does:
+scalars are replaced, repeated fields are extended, and sub-messages are merged. `depth` is the number of levels that
+may still be nested inside. `buf` may continue after `end`, so the function checks after each field whether the value
+reached past `end`.
 
-The function tests for the fields in the order of their numbers, in which nearly all peers write them, and each test
-continues with the next one. So a message in order costs one comparison per field of the class, not a chain of them per
-received field. A tag that matches no test reaches the end of the loop: if the field is known, it came out of order and
-the tests start again from the top; if it is unknown, it is kept. The tests for fields 1 to 15 look only at a tag's
-first byte, and the rest of a longer tag is read after them.
+The function tests for the fields in the order of their numbers, because nearly all peers write them in that order.
+After a match, it continues with the test for the next field. So a message in order costs one comparison for each field
+of the class, and not a chain of comparisons for each received field. A tag that matches no test reaches the end of the
+loop. If its field is known, the field came out of order, and the tests start again from the top. An unknown field is
+kept. The tests for fields 1 to 15 look only at a tag's first byte; the rest of a longer tag is read after those tests.
 
 The code for one field is kept short. CPython 3.11 compares integers more slowly if the jump behind the test is long.
 
 Strings and bytes are sliced; sub-messages are read in place. A known field with the wrong wire type counts as unknown,
 but repeated numbers may come packed or unpacked. A number that a closed enum does not name counts as unknown, too.
 
-Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`. The
-fields of a hookless class are stored as attributes, `m.attr0`, and those of other classes in the `__dict__`, `d[n0]`.
+Only generated identifiers and integers enter the source. The dict `names` binds the names from a schema to identifiers.
+A class without a `__setattr__` hook (*hookless*) gets its fields as attributes, `m.attr0`. Other classes get them in
+the `__dict__`, `d[n0]`.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ from orbit_lite.codec.wire import (
 
 __all__ = ["decoder_source", "tuple_source"]
 
-#: Fields that share one test of whether the tag can be among them; this bounds the cost of a tag out of order.
+#: The number of fields in a group that one comparison can skip. Groups bound the cost of a tag that is out of order.
 _GROUP = 6
 
 _TAG = "tag = buf[pos]\npos += 1"
@@ -75,14 +77,14 @@ if tag > 127:
 _SHORT_TAGS = 15
 
 
-# `rest` is None as long as the message is new and its fields came in order: no field can have a value yet. After that,
-# it is the list of the unknown fields.
+# `rest` is None while the message is new and its fields come in order, so that the next field cannot have a value yet.
+# Otherwise `rest` is the list of the unknown fields.
 _LEAVE_ORDER = "if rest is None: rest = []"
 _UNKNOWN = "pos = skip(buf, pos, end, tag, depth)\nrest.append(buf[start:pos])"
 
 _CHECK_DEPTH = "if depth < 0: raise Fault('nested deeper than the limit', pos, between=True)"
 
-#: Kinds narrower than a varint or signed: the largest number that needs no change, and how to convert the rest.
+#: For each kind that is signed or has 32 bits: the largest varint that needs no change, and code to convert the rest.
 _FOLDED = {
     "int64": (2**63 - 1, "v - (1 << 64)"),
     "uint32": (2**32 - 1, "v & 0xFFFF_FFFF"),
@@ -102,8 +104,8 @@ else:
 if pos >= end: return {{empty}}"""
 
 
-# CPython allocates no integer up to 256. So a short message is read faster from a copy, where all positions are so low.
-# The offset in an error is wrong then, so binary.py reads broken bytes again from a NotedBuffer, which is not copied.
+# CPython does not allocate integers up to 256. So a short message is read faster from a copy, where all positions are
+# that small. An error then has a wrong offset, so binary.py rereads broken bytes from a NotedBuffer, without a copy.
 _OWN_BUFFER = """\
 if end > 256 and end - pos <= 256 and type(buf) is bytes:
   buf = buf[pos:end]
@@ -114,8 +116,9 @@ if end > 256 and end - pos <= 256 and type(buf) is bytes:
 def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
     """Return the source of `decode(buf, pos, end, depth, m=None)` and the values of its free names.
 
-    Where the value is a FieldPlan, the caller must replace it by the function that reads one value of that field, or
-    one entry of that map. It takes the arguments of `decode`, with the value so far as `m`; an entry has none.
+    The caller must replace each FieldPlan among the values by a function that reads one value of that field, or one
+    entry of that map. Such a function takes the arguments of `decode`, with the field's earlier value as `m`. The
+    function for a map entry takes no `m`.
     """
     names = _COMMON | {
         "blank": dict(plan.blank),
@@ -129,7 +132,7 @@ def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
     next_tag = f"{_TAG}\n{_LONG_TAG}"
     short_tests: list[tuple[int, str]] = []
     long_tests: list[tuple[int, str]] = []
-    other_tests = []  # of numbers that came packed although they are declared unpacked, or the other way round
+    other_tests = []  # for repeated numbers that come packed but are declared unpacked, or the other way round
     for index, field in enumerate(plan.fields):
         names[f"n{index}"] = field.name
         if field.kind not in SCALARS or field.label is Label.MAP:
@@ -165,7 +168,11 @@ def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
 
 
 def _grouped(tests: Sequence[tuple[int, str]]) -> list[str]:
-    """Return the tests, which come with their tags. Many tests stand in groups that a higher tag skips at once."""
+    """Return the code of the tests, in groups if there are many. A higher tag skips a group with one comparison.
+
+    Args:
+        tests: pairs of a tag and the code that tests for it, in ascending order.
+    """
     if len(tests) <= _GROUP + 1:
         return [code for _, code in tests]
     groups = []
@@ -177,7 +184,10 @@ def _grouped(tests: Sequence[tuple[int, str]]) -> list[str]:
 
 
 def _start(plan: MessagePlan) -> str:
-    """Return code that makes the message `m`, or prepares the given one. It returns if there are no bytes."""
+    """Return the decoder's first lines, which create the message `m` or prepare it for merging.
+
+    These lines return early if there are no bytes to read.
+    """
     new = []
     if not plan.lean:
         new = ["d = state(m)", "d |= blank"]
@@ -194,22 +204,23 @@ def _start(plan: MessagePlan) -> str:
 
 
 def _place(i: int, plan: MessagePlan) -> str:
-    """Return the target of an assignment to a field."""
+    """Return the expression to which the decoder assigns field `i`: an attribute, or an entry of the `__dict__`."""
     return f"m.attr{i}" if plan.hookless else f"d[n{i}]"
 
 
 def _has(i: int, plan: MessagePlan) -> str:
-    """Return a test of whether a new message has received a field with presence."""
+    """Return an expression that tests whether a new message has received field `i`, which must have presence."""
     if plan.hookless:
         return f"m.attr{i} is not None"
     return f"n{i} in d" if plan.lean else f"d[n{i}] is not None and d[n{i}] is not unset"
 
 
 def tuple_source(parts: Sequence[FieldPlan], defaults: Sequence[object]) -> tuple[str, dict[str, object]]:
-    """Return the source of `decode(buf, pos, end, depth, a0, a1 …)` for small messages that appear as plain values.
+    """Return the source of a decoder for a small message that becomes a plain value, and the values of its free names.
 
-    These are map entries, wrappers, Timestamps and Durations. The arguments are the values so far; the function returns
-    all values as a tuple and drops unknown fields. A sub-message starts as None and is always created by the end.
+    Such messages are map entries, wrappers, Timestamps and Durations. The function is
+    `decode(buf, pos, end, depth, a0, a1 …)`, where `a0, a1 …` are the fields' values before this read. It returns all
+    values as a tuple, and drops unknown fields. A missing sub-message becomes an empty message.
     """
     names: dict[str, object] = _COMMON | {"labels": {_tags(part)[0]: part.name for part in parts}}
     tests, arguments, ending = [], [], ""
@@ -242,7 +253,7 @@ def _inside(text: str) -> str:
 
 
 def _tags(field: FieldPlan) -> list[int]:
-    """Return the tags under which the field is read, starting with the one that it is written with."""
+    """Return the tags that the decoder accepts for a field. The first is the tag that the encoder writes."""
     if field.delimited:
         return [tag_of(field.number, GROUP_START)]
     scalar = SCALARS.get(field.kind)
@@ -278,7 +289,7 @@ def _field(i: int, tag: int, plan: MessagePlan, next_tag: str, names: dict[str, 
 
 
 def _choose(i: int, field: FieldPlan, plan: MessagePlan, names: dict[str, object]) -> str:
-    """Return lines that make the field the chosen member of its oneof, if it has one."""
+    """Return code that records the field as the set member of its oneof, or "" for a field outside oneofs."""
     if field.oneof is None:
         return ""
     names[f"k{i}"] = field.oneof
@@ -297,7 +308,7 @@ def _nested(field: FieldPlan, read: str) -> str:
 
 
 def _if_named(i: int, field: FieldPlan, store: str, names: dict[str, object]) -> str:
-    """Return code that runs `store`, unless `v` is of a closed enum and has no name: that becomes an unknown field."""
+    """Return code that runs `store`. For a closed enum, the code keeps an unnamed number `v` as an unknown field."""
     if not field.closed:
         return store
     is_map = field.label is Label.MAP
@@ -404,10 +415,10 @@ def _choose_member(plan: MessagePlan, state: dict[str, Any], oneof: str, name: s
 
 
 def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
-    """Add to a message's unknown fields.
+    """Append encoded fields to a message's unknown fields.
 
-    They become a bytearray on the second call, when further occurrences of the field are merged. With bytes, a peer
-    could make us copy megabytes for each of very many occurrences.
+    From the second call on, the unknown fields are a bytearray. Each repeated occurrence of a sub-message causes a
+    call. With bytes, a peer could make us copy megabytes for each of very many occurrences.
     """
     before = state.get("_unknown_fields", b"")
     if before and type(before) is not bytearray:
@@ -417,7 +428,10 @@ def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
 
 
 def _finisher(plan: MessagePlan) -> Callable[..., object]:
-    """Return the function that ends a message which is cut off, has unknown fields, or may lack required ones."""
+    """Return the function that a decoder calls at the end of an unusual message.
+
+    The function raises Fault if the message is cut off, stores its unknown fields, and notes missing required fields.
+    """
     required = [field for field in plan.fields if field.required]
 
     def finish(message: Any, buffer: bytes, pos: int, end: int, unknown: list[bytes] | None) -> object:

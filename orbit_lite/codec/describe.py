@@ -130,7 +130,11 @@ def _deprecation(descriptor: Any) -> list[str]:
 
 
 def _reserved(descriptor: Any, *, last: int) -> Iterator[str]:
-    """Yield the `reserved` lines. last: 1 when ranges are stored with an exclusive end (messages), else 0."""
+    """Yield the `reserved` lines of a message or an enum.
+
+    Args:
+        last: what to subtract from a range's stored end: 1 for a message, whose ends are exclusive, and 0 for an enum.
+    """
     ranges = []
     for reserved in get(descriptor, "reserved_range", ()):
         start, end = get(reserved, "start", 0), get(reserved, "end", 0) - last
@@ -142,7 +146,7 @@ def _reserved(descriptor: Any, *, last: int) -> Iterator[str]:
 
 
 def _literal(text: str) -> str:
-    """Return a peer's text as a literal on one line."""
+    """Return text from a descriptor as a quoted string on one line, with control characters escaped."""
     escaped = quote(text).replace('"', '\\"')
     return f'"{escaped}"'
 

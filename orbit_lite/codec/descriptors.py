@@ -5,9 +5,9 @@
     method = pool.service("orbit.shared.ConnectionService").method("GetConnectionInfo")
     request = from_json(pool.message(method.input_type), {})
 
-The classes derive from betterproto.Message and use the same codec as generated ones. Unlike in those, well-known types
-are messages of their own, enum members keep their full names, and each scalar with presence is None while it is not
-set.
+The classes derive from betterproto.Message, and use the same codec as generated classes. They differ from generated
+classes in three ways: well-known types stay messages, enum members keep their full names, and each scalar with presence
+is None while it is not set.
 
 A class is built on first request. Extensions stay unknown fields.
 """
@@ -83,7 +83,7 @@ WELL_KNOWN: dict[str, type[betterproto.Message]] = {
     )
 }
 
-#: Longest name, in characters, for which similar ones are suggested: the search grows with the square of the length.
+#: The longest name, in characters, for which similar names are suggested: the search takes quadratic time.
 _LONGEST_HINTED = 200
 
 PYTHON_TYPES = {"double": float, "float": float, "bool": bool, "string": str, "bytes": bytes}  # int for all others
@@ -91,7 +91,12 @@ PYTHON_TYPES = {"double": float, "float": float, "bool": bool, "string": str, "b
 
 @dataclass(frozen=True, slots=True)
 class ProtoFile:
-    """One .proto file of a pool. serialized: the FileDescriptorProto, byte for byte as it was added."""
+    """One .proto file of a pool.
+
+    Attributes:
+        dependencies: the names of the files that it imports.
+        serialized: the FileDescriptorProto, byte for byte as it was added.
+    """
 
     name: str
     package: str
@@ -101,7 +106,7 @@ class ProtoFile:
 
 @dataclass(frozen=True, slots=True)
 class MethodDescriptor:
-    """One RPC; the types are full names of messages."""
+    """One method of a service. `input_type` and `output_type` are the full names of messages."""
 
     name: str
     path: str
@@ -113,7 +118,7 @@ class MethodDescriptor:
 
 @dataclass(frozen=True, slots=True)
 class ServiceDescriptor:
-    """One service by its full name."""
+    """A service with its methods. `name` is its full name, with the package."""
 
     name: str
     methods: tuple[MethodDescriptor, ...]
@@ -128,7 +133,7 @@ class ServiceDescriptor:
 
 @dataclass(frozen=True, slots=True)
 class Symbol:
-    """A declared name: its descriptor, its file, and that file's rules."""
+    """A message, enum, service or method in a pool: its descriptor, its file, and that file's defaults for fields."""
 
     descriptor: Any
     file: ProtoFile
@@ -136,14 +141,18 @@ class Symbol:
 
 
 class DynamicMessage(betterproto.Message):
-    """Base of the classes built here. `_full_name`: the name in the .proto file, with its package."""
+    """The base of the message classes that a DescriptorPool builds at run time.
+
+    Attributes:
+        _full_name: the message's name in the .proto file, with its package.
+    """
 
     _full_name: ClassVar[str]
     _hints: ClassVar[Callable[[], dict[str, object]]]
 
     @classmethod
     def _type_hints(cls) -> dict[str, Any]:
-        """Return the types of the fields, for betterproto. It asks late, when all classes exist, this one included."""
+        """Return the types of the fields. betterproto calls this on first use, so a message may refer to itself."""
         return cls._hints()
 
 
@@ -154,13 +163,14 @@ class DescriptorPool:
         self._files: dict[str, ProtoFile] = {}
         self._symbols: dict[str, Symbol] = {}
         self._classes: dict[str, type[Any]] = {}
-        self._utf8_extensions: dict[str, list[int]] = {}  # by message: unknown fields, but checked as strings
+        self._utf8_extensions: dict[str, list[int]] = {}  # by message: the extensions that must be valid UTF-8
 
     def add(self, serialized_file: bytes) -> ProtoFile:
-        """Add a serialized FileDescriptorProto.
+        """Add a serialized FileDescriptorProto. After an error, the pool is unchanged.
 
-        Raises DecodeError when the bytes are not one; DescriptorError when names or numbers break protobuf's rules or
-        contradict a file of the pool. The pool is then unchanged.
+        Raises:
+            DecodeError: the bytes are no FileDescriptorProto.
+            DescriptorError: names or numbers break protobuf's rules, or contradict a file of the pool.
         """
         descriptor = decode(pb.FileDescriptorProto, serialized_file)
         name, rules = get(descriptor, "name", ""), rules_of(descriptor)
@@ -200,7 +210,7 @@ class DescriptorPool:
 
     @property
     def missing(self) -> tuple[str, ...]:
-        """Names of the imported files that are not in the pool, those of well-known types included."""
+        """The names of the files that are imported but not in the pool, including the files of well-known types."""
         wanted = dict.fromkeys(name for file in self._files.values() for name in file.dependencies)
         return tuple(name for name in wanted if name not in self._files)
 
@@ -215,7 +225,7 @@ class DescriptorPool:
         return self.symbol(name).file
 
     def find(self, name: str) -> Symbol | None:
-        """Return the declaration of a full name, or None. Names are written as for `symbol`."""
+        """Return the declaration of a full name, or None. A method may also be written `package.Service/Method`."""
         return self._symbols.get(_plain(name))
 
     def symbol(self, name: str) -> Symbol:
@@ -249,7 +259,7 @@ class DescriptorPool:
         return ServiceDescriptor(full_name, tuple(methods))
 
     def message(self, full_name: str) -> type[betterproto.Message]:
-        """Return the class of a message, the same one each time. Raises SymbolNotFound, DescriptorError."""
+        """Return the class of a message, which is built only once. Raises SymbolNotFound, DescriptorError."""
         full_name = full_name.removeprefix(".")
         return WELL_KNOWN.get(full_name) or self._class(full_name, pb.DescriptorProto, self._build_message)
 
@@ -324,7 +334,10 @@ class DescriptorPool:
 
 
 def described(pool: DescriptorPool, message: str, field: pb.FieldDescriptorProto) -> tuple[DescribedField, str]:
-    """Return the metadata of a message's field, and the full name of the message or enum that its values are."""
+    """Return the metadata of a message's field, and the full name of its message or enum type ("" for a scalar).
+
+    For a map, that is the type of the values.
+    """
     owner, group = pool.symbol(message), None
     if "oneof_index" in given(field) and not get(field, "proto3_optional", False):
         group = owner.descriptor.oneof_decl[field.oneof_index].name
@@ -334,7 +347,13 @@ def described(pool: DescriptorPool, message: str, field: pb.FieldDescriptorProto
 def described_in(
     pool: DescriptorPool, scope: str, file_rules: Rules, field: pb.FieldDescriptorProto, group: str | None = None
 ) -> tuple[DescribedField, str]:
-    """Return what `described` does, for a field or an extension in a message or package. group: the field's oneof."""
+    """Return the metadata of a field or an extension, and the full name of its message or enum type.
+
+    Args:
+        scope: the full name of the message or package that declares it.
+        file_rules: the defaults of the declaring file's syntax or edition.
+        group: the name of the field's oneof, if it has one.
+    """
     name, rules = get(field, "name", ""), file_rules.of(features_of(field))
     kind, map_types = kind_of(field).replace("group", "message"), None
     proto3_optional = get(field, "proto3_optional", False)
@@ -388,7 +407,10 @@ def _not_found(what: str, name: str, candidates: Iterable[str]) -> SymbolNotFoun
 
 
 def _python_names(names: Iterable[str]) -> Iterator[str]:
-    """Yield attribute names as betterproto's generator does, but distinct, and none that hides a method of Message."""
+    """Yield an attribute name for each field name, in snake_case as from betterproto's generator.
+
+    The names are distinct, and none hides a method of Message.
+    """
     taken: dict[str, int] = {}  # attribute → suffix for the next duplicate
     for name in names:
         attribute = plain = snake_case(name)

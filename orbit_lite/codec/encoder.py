@@ -1,24 +1,24 @@
-"""Write the source of the straight-line function that encodes messages of one class.
+"""Write the source of a function that encodes one message class. Code made for the class is faster than a generic loop.
 
 The function reads the instance's `__dict__`, without betterproto's attribute hooks, and appends to one list. It encodes
 sub-messages first, so it knows their sizes when it writes the lengths. It writes:
 
-- a scalar without presence, when it is not the default (-0.0 is not);
+- a scalar without presence, when it is not the default (-0.0 is not the default);
 - an `optional` field or wrapper, when it is not None;
 - the member of a oneof that `_group_current` names;
-- a sub-message, when it was decoded, assigned to or given arguments (`_serialized_on_wire`), or has content. Reading an
-  unset field of a plain betterproto class stores an empty sub-message, which is not written. Nor is the one in
-  `Outer(inner=Inner())`, as the two look the same; classes of codec.Message do write it;
-- a Timestamp or Duration, when it is set, even to the epoch or zero; not the default that a read stored
-  (plan.READ_TIMESTAMP).
+- a sub-message, when it has content, or was decoded, assigned to or constructed with arguments (`_serialized_on_wire`).
+  Reading an unset field of a plain betterproto class stores an empty sub-message, which is not written. The sub-message
+  in `Outer(inner=Inner())` looks the same, so it is written only for classes that derive from codec.Message;
+- a Timestamp or Duration, when it is set, even to the epoch or zero. The default that a read has stored
+  (plan.READ_TIMESTAMP) is not written.
 
-Known fields are written in the order of their numbers, then the unknown ones as they were received.
+Known fields are written in the order of their numbers, then the unknown fields as they were received.
 
-The source writes the usual values of a field. Every other value goes to an ordinary function of this module, which
-writes it or raises. So no value is skipped just because it is false.
+The compiled code itself writes only the usual values of a field. It passes every other value to an ordinary function of
+this module, which writes the value or raises. So no value is skipped just because it is false.
 
-Only generated identifiers and integers enter the source. Names from a schema are bound to identifiers by `names`. For
-field `i`, these are `n{i}` (its name), `t{i}` (its tag), `h{i}` (its `head_table`), `c{i}` (its class), `e{i}` (the
+Only generated identifiers and integers enter the source. The dict `names` binds the names from a schema to identifiers.
+For field `i`, these are `n{i}` (its name), `t{i}` (its tag), `h{i}` (its `head_table`), `c{i}` (its class), `e{i}` (the
 encoder of that class) and `w{i}` (its ordinary function). `v` is the value, and `o` the list of parts.
 """
 
@@ -54,10 +54,10 @@ __all__ = ["encoder_source", "wrapper_writer"]
 Names = dict[str, object]
 Writer = Callable[[Any], bytes]
 
-#: Fields up to this number use tables of the tag and the following byte (5 KB each); the others concatenate.
+#: Fields up to this number look up their tag and the next byte in a table (5 KB each). Higher fields concatenate them.
 _TABLED = 127
 
-#: Kinds whose positive numbers are plain varints, and the largest of them.
+#: The kinds whose positive numbers are plain varints, each with its largest number.
 _WHOLE = {"int32": 2**31 - 1, "int64": 2**63 - 1, "uint32": 2**32 - 1, "uint64": 2**64 - 1}
 
 #: With more members than this, it is faster to look up the chosen member of a oneof than to test for each.
@@ -65,7 +65,13 @@ _FEW_MEMBERS = 6
 
 
 class _Time(NamedTuple):
-    """Timestamps or Durations. only_read: what an unset field reads as."""
+    """How to encode a Timestamp, or a Duration.
+
+    Attributes:
+        write: returns the message's body for a Python value.
+        classes: the exact classes of the usual values.
+        only_read: the default object that a read of an unset field returns. It is not sent.
+    """
 
     write: Writer
     classes: tuple[type, ...]
@@ -86,7 +92,7 @@ _MISSING = "raise ValueError('a required field is not set')"
 def encoder_source(plan: MessagePlan) -> tuple[str, Names]:
     """Return the source of `encode(m)` and the values of its free names.
 
-    Where the value is a FieldPlan, the caller must replace it by the function that writes that field's sub-message.
+    The caller must replace each FieldPlan among the values by the function that encodes that field's sub-message.
     """
     names: Names = {
         "converted": converted,
@@ -114,7 +120,7 @@ def _inside(text: str) -> str:
 
 
 def _field(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
-    """Return code that writes a field outside oneofs if it is present."""
+    """Return code that writes a field if it is present. The field must not be a member of a oneof."""
     code = _write(i, field, plan, names)
     if not plan.lean:
         return code
@@ -123,7 +129,7 @@ def _field(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
 
 
 def _oneof(group: int, members: Sequence[tuple[int, FieldPlan]], plan: MessagePlan, names: Names) -> str:
-    """Return code that writes whichever of these adjacent members is set."""
+    """Return code that writes the set member of a oneof, if it is among `members`, which are adjacent fields."""
     branches = [(i, _write(i, field, plan, names)) for i, field in members]
     chosen = f"d['_group_current'][k{group}]"
     if len(members) <= _FEW_MEMBERS:
@@ -137,7 +143,7 @@ def _oneof(group: int, members: Sequence[tuple[int, FieldPlan]], plan: MessagePl
 
 
 def _choose(branches: Sequence[tuple[int, str]]) -> str:
-    """Return code that runs the branch whose number is `x`. The numbers ascend."""
+    """Return code that finds the branch with the number `x` by binary search, and runs it. `branches` is sorted."""
     if len(branches) == 1:
         return branches[0][1]
     middle = len(branches) // 2
@@ -235,12 +241,15 @@ def _sub_message(i: int, field: FieldPlan, names: Names) -> str:
 
 
 def _has_required(cls: Any) -> bool:
-    # Not from its plan: that needs all classes which it mentions, although the field may never be used.
+    # Avoid the class's plan: building it needs all classes of its fields, although this field may never be used.
     return any(getattr(one.metadata.get("betterproto"), "required", False) for one in cls.__dataclass_fields__.values())
 
 
 def _checks_itself(field: FieldPlan) -> bool:
-    """Return whether the code of `_unchecked` serves the field. It raises for a value of a wrong type by itself."""
+    """Return whether a field can be written without a type test, by the code of `_unchecked`.
+
+    This is true for strings and plain integers with a low field number: that code raises for a wrong type anyway.
+    """
     return field.number <= _TABLED and (field.kind in _WHOLE or field.kind in ("string", "lax_string"))
 
 
@@ -257,7 +266,10 @@ def _unchecked(i: int, field: FieldPlan, names: Names) -> str:
 
 
 def _unchecked_single(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
-    """Return code that writes the single integer or string `v` if it is set, and lets `w{i}` judge any other value."""
+    """Return code that writes the integer or string `v` of a non-repeated field, if it is set.
+
+    The code passes a false value other than the default to `w{i}`, which raises if the value has a wrong type.
+    """
     test = "v" if field.label is Label.IMPLICIT else "v is not None"
     if plan.hookless or not plan.lean:  # a hook would have kept UNSET out
         test += " and v is not unset"
@@ -266,7 +278,7 @@ def _unchecked_single(i: int, field: FieldPlan, plan: MessagePlan, names: Names)
 
 
 def _value(i: int, field: FieldPlan, names: Names) -> str:
-    """Return code that writes `v`, which is no message: the usual values itself, and all others by `w{i}`."""
+    """Return code that writes the non-message value `v`: inline for usual values, and by `w{i}` for all others."""
     names[f"w{i}"] = _field_writer(field)
     otherwise = f"o.append(w{i}(v))"
     usual = _usual_value(i, field, names) if field.number <= _TABLED else None
@@ -277,7 +289,10 @@ def _value(i: int, field: FieldPlan, names: Names) -> str:
 
 
 def _usual_value(i: int, field: FieldPlan, names: Names) -> tuple[str, str] | None:
-    """Return a test for the usual values of a field, and code that writes such a value unless it is omitted."""
+    """Return the fast path for a field's usual values, as a test and the code to run if it passes, or None.
+
+    For a field without presence, the code omits the default value.
+    """
     omits_default = field.label is Label.IMPLICIT
     kind = field.kind
     if kind == "enum":
@@ -315,7 +330,7 @@ def _usual_value(i: int, field: FieldPlan, names: Names) -> tuple[str, str] | No
 
 
 def value_writer(field: FieldPlan) -> Writer:
-    """Return a function from one value of a field, which is no message, to the bytes that follow its tag."""
+    """Return a function that encodes one value of a non-message field into the bytes that follow the field's tag."""
     if field.closed:
         return partial(_write_member, field.cls)
     if field.kind in SCALARS:
@@ -333,7 +348,7 @@ def value_writer(field: FieldPlan) -> Writer:
 
 
 def wrapper_writer(kind: str | None) -> Writer:
-    """Return a writer of wrapper bodies for scalars of this kind, such as google.protobuf.Int32Value for int32."""
+    """Return a function that encodes a scalar as the body of its wrapper message, such as Int32Value for int32."""
     scalar = SCALARS[kind or ""]
     tag = varint(tag_of(1, scalar.wire_type))
     zero = scalar.write(scalar.default)
@@ -352,7 +367,7 @@ def _write_member(closed_enum: Any, value: object) -> bytes:
 
 
 def _field_writer(field: FieldPlan) -> Writer:
-    """Return a function from a value to its tag and bytes. It returns nothing for a value that is not sent."""
+    """Return a function that encodes a value together with its tag. It returns b"" for a value that is not sent."""
     tag = varint(_tag(field))
     write = value_writer(field)
     if field.label is Label.REPEATED:
@@ -392,7 +407,7 @@ def _message_or_none(field: FieldPlan, value: object) -> object:
 
 
 def _items_of(message: Any, name: str) -> list[object]:
-    """Return the items of a repeated field that holds no list."""
+    """Return the items of a repeated field whose value is not a list, such as a tuple or None."""
     state = raw_state(message)
     value = state[name]
     if value is None or value is UNSET:

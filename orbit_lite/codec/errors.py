@@ -13,8 +13,10 @@ __all__ = ["CodecLimits", "DecodeError", "EncodeError"]
 class DecodeError(SerializationError):
     """Bytes that are not a valid encoding of the message.
 
-    path: the invalid field, such as `PrepareMessage.operations[2].operation_id`; the message's name for a fault between
-    fields. offset: position of the invalid tag or value in the outermost buffer, in bytes.
+    Attributes:
+        path: the invalid field, such as `PrepareMessage.operations[2].operation_id`. For a fault between fields, it is
+            the message's name.
+        offset: the position of the invalid tag or value in the outermost buffer, in bytes.
     """
 
     orb_code = "ORB-1503"

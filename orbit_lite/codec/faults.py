@@ -1,4 +1,4 @@
-"""Find the field that caused an error. This happens afterwards, so the fast path needs no bookkeeping."""
+"""Find the field that caused an encoding or decoding error, after the error, so that the fast path keeps no records."""
 
 from __future__ import annotations
 
@@ -22,9 +22,13 @@ READ_ERRORS = (Fault, IndexError, UnicodeDecodeError, struct.error)
 
 
 def locate(error: Exception, labels: Mapping[int, str], state: Mapping[str, object], tag: int, pos: int) -> Fault:
-    """Return the error as a Fault whose path starts in this message.
+    """Convert a decoder's error to a Fault, and put the name of the current field at the front of its path.
 
-    labels: tag → field name. state: the fields read so far. tag: the last tag read. pos: where reading stopped.
+    Args:
+        labels: the field names of the current message, by tag.
+        state: the fields that have been read so far.
+        tag: the last tag that was read.
+        pos: where reading stopped.
     """
     if isinstance(error, Fault):
         fault = error
@@ -41,7 +45,11 @@ def locate(error: Exception, labels: Mapping[int, str], state: Mapping[str, obje
 
 
 def explain(message: betterproto.Message, error: Exception) -> EncodeError:
-    """Return an EncodeError that names the value which cannot be written. error: the one that encoding raised."""
+    """Return an EncodeError that names the field whose value cannot be written.
+
+    Args:
+        error: the exception that encoding the message has raised.
+    """
     path, reason = (None if isinstance(error, RecursionError) else culprit(message)) or ("", error)
     name = type(message).__name__
     return EncodeError(f"{name}.{path}" if path else name, _sentence(reason))
@@ -56,7 +64,7 @@ def _sentence(error: Exception) -> str:
 
 
 def culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
-    """Return the path and error of the first value that cannot be written."""
+    """Return the path and the error of the first value in a message that cannot be encoded, or None if all can."""
     try:
         state, fields = field_states(message), plan_of(type(message)).fields
     except WRITE_ERRORS as error:
@@ -90,7 +98,7 @@ def check_own_values(message: betterproto.Message) -> None:
 
 
 def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:
-    """Yield each single value of a field, after the suffix that its place adds to the path."""
+    """Yield each value in a field, together with its suffix for an error's path, such as `[2]` in a list."""
     if field.label is Label.REPEATED:
         for position, item in enumerate(list_to_send(value)):
             yield f"[{position}]", item
@@ -103,7 +111,7 @@ def _values(field: FieldPlan, value: Any) -> Iterator[tuple[str, object]]:
 
 
 def _check(field: FieldPlan, value: Any) -> tuple[str, Exception] | None:
-    """Return the path inside a single value and the error there, or None when it can be written."""
+    """Try to encode one value of a field. Return the path inside the value and the error, or None on success."""
     try:
         if field.kind != "message" or field.cls is None:
             value_writer(field)(value)

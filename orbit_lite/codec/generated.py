@@ -1,4 +1,7 @@
-"""What generated modules call. Users commit those modules, so each call that a release wrote must keep working."""
+"""The functions and base classes that generated modules use at run time.
+
+Users commit their generated modules, so each call that any release has generated must keep working.
+"""
 
 from __future__ import annotations
 
@@ -48,8 +51,8 @@ if TYPE_CHECKING:
 else:
     Enum = betterproto.Enum
 
-#: `dataclasses.replace` passes every entry of `__dataclass_fields__` on to the constructor. `fields` and `asdict` show
-#: only the entries that `dataclass` has made. So this entry keeps a message's unknown fields, and is no field itself.
+#: An extra entry for `__dataclass_fields__`, by which `dataclasses.replace` keeps a message's unknown fields: `replace`
+#: passes every entry to the constructor. `fields` and `asdict` hide it, since `dataclass` has not made it.
 _UNKNOWN_FIELDS: Any = dataclasses.field(default=b"")
 _UNKNOWN_FIELDS.name = "_unknown_fields"
 _UNKNOWN_FIELDS.type = ClassVar[bytes]
@@ -57,7 +60,7 @@ _UNKNOWN_FIELDS.type = ClassVar[bytes]
 
 @dataclass_transform(eq_default=False)
 def message(full_name: str) -> Callable[[type[T]], type[T]]:
-    """Make a subclass of Message a dataclass that knows its name in the .proto file."""
+    """Return a decorator that makes a subclass of Message a dataclass, and records its name in the .proto file."""
 
     def declare(cls: Any) -> Any:
         cls._full_name = full_name
@@ -73,11 +76,11 @@ def message(full_name: str) -> Callable[[type[T]], type[T]]:
 
 
 def field(number: int, kind: str, *, empty: Any = UNSET, **options: Any) -> Any:
-    """Declare a field, as betterproto's functions do.
+    """Declare a field of a generated message, as betterproto's functions such as `string_field` do.
 
     Args:
-        empty: the dataclass's default for a field without presence, or a function that returns it.
-        options: those of `DescribedField`.
+        empty: the dataclass's default for a field without presence, or a function that returns that default.
+        options: further attributes of the field's `DescribedField`.
     """
     described = DescribedField(number, kind, **options)
     metadata = {"betterproto": described}
@@ -87,11 +90,14 @@ def field(number: int, kind: str, *, empty: Any = UNSET, **options: Any) -> Any:
 
 
 def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int] = {}) -> Callable[[type[T]], type[T]]:
-    """Tell an enum its names in the .proto file, and let it work with pickle, pydantic and Hypothesis.
+    """Return a decorator that records an enum's .proto names, and makes it work with pickle, pydantic and Hypothesis.
 
-    The methods are added here and not by a base class, so that the modules of earlier releases get them too.
+    The decorator adds the methods, and not a base class, so that the modules of earlier releases get them too.
 
-    names: those that differ, by member. former: what betterproto's generator called a number, as saved JSON may.
+    Args:
+        full_name: the enum's name with its package.
+        names: the .proto name of each member whose Python name differs, by its Python name.
+        former: numbers by the names that betterproto's generator gave them. Saved JSON may still use these names.
     """
 
     def declare(cls: Any) -> Any:
@@ -110,8 +116,8 @@ def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int
         for attribute, value in additions.items():
             type.__setattr__(cls, attribute, value)  # its metaclass refuses assignments
         type(cls).__getitem__ = _member_named  # betterproto makes a metaclass for each enum
-        # It is no `enum.Enum`. Hypothesis samples from other classes only if they are registered as ordered, and
-        # builds their instances by their signature.
+        # The class is no `enum.Enum`. Hypothesis samples from other classes only if they are registered as ordered,
+        # and builds their instances by their signature.
         Sequence.register(type(cls))
         type(cls).__signature__ = property(_signature)
         return cls
@@ -169,7 +175,10 @@ def deprecated(name: str) -> None:
 
 
 class ServiceBase(ABC):  # noqa: B024  # as betterproto's, so that users' services can have abstract methods
-    """The base of services. Unlike betterproto's it does not import grpclib's server, and closes streaming methods."""
+    """The base class of generated services.
+
+    Unlike betterproto's class, it does not import grpclib's server, and it closes the generator of a streaming method.
+    """
 
     async def _call_rpc_handler_server_stream(self, handler: Callable[[Any], Any], stream: Any, request: Any) -> None:
         replies = handler(request)

@@ -25,8 +25,13 @@ M = TypeVar("M", bound=betterproto.Message)
 def to_json(message: betterproto.Message, *, defaults: bool = False, types: Types = known_class) -> Json:
     """Return the message as JSON: usually a dict, for some well-known types another value. Unknown fields are omitted.
 
-    defaults: include scalars, lists and maps that are not set. types: finds the classes of messages in an Any.
-    Raises EncodeError when the message cannot be encoded, JsonError when only JSON cannot represent it.
+    Args:
+        defaults: whether to include scalars, lists and maps that are not set.
+        types: returns the class for the full name of a message in an Any.
+
+    Raises:
+        EncodeError: the message cannot be encoded.
+        JsonError: the message can be encoded, but JSON cannot represent it.
     """
     # Encode and decode first: this drops empty values that reads have stored, and gives all values the right types.
     writer = Writer(defaults, types)
@@ -39,10 +44,14 @@ def to_json(message: betterproto.Message, *, defaults: bool = False, types: Type
 
 
 def from_json(cls: type[M], value: Json, *, types: Types = known_class, ignore_unknown: bool = False) -> M:
-    """Return the message of class `cls` that the JSON describes. Names may be those of JSON or of the .proto file.
+    """Return the message of class `cls` that the JSON describes. Fields may have their JSON or their .proto names.
 
-    types: finds the classes of messages in an Any. ignore_unknown: pass over fields and enum values that the class
-    lacks. Raises JsonError, which says where and what is wrong, when the value does not fit the class.
+    Args:
+        types: returns the class for the full name of a message in an Any.
+        ignore_unknown: whether to skip fields and enum values that the class lacks.
+
+    Raises:
+        JsonError: the value does not fit the class. The error says where, and what is wrong.
     """
     message: M = Reader(types, ignore_unknown=ignore_unknown).read(cls, value)
     return message

@@ -4,16 +4,16 @@ betterproto's own base pays for its defaults on every construction (50 µs and m
 Here an unset field is not in the instance's `__dict__`, and reading it falls back to a class attribute, which gives:
 
 - for a scalar, a Timestamp or an `optional` field: the default;
-- for a list, map or sub-message: an empty one, created by the first read and kept, so that changes to it are not lost;
+- for a list, map or sub-message: an empty value, which the first read creates and stores, so changes to it are kept;
 - for a member of a oneof: AttributeError, as in betterproto.
 
 `__init__` is compiled once per class and writes the `__dict__` directly. Assignment uses a hook, because it must clear
-the other members of a oneof; flat classes (see MessagePlan) need none. Messages may share one `_group_current`, so it
-is replaced and never changed.
+the other members of a oneof; classes with only plain scalars (*flat*, see MessagePlan) need no hook. Several messages
+may share one `_group_current` dict, so the code replaces that dict and never changes it.
 
-Presence: a sub-message is present, and is sent even when empty, once it was constructed, decoded, assigned to or
-changed. A sub-message that a read created is not present until it is assigned or changed; `_serialized_on_wire`, which
-betterproto.serialized_on_wire returns, is False only for these. betterproto itself loses `Vote(yes=Yes())`.
+A sub-message is present once it was constructed, decoded, assigned to or changed. A present sub-message is sent even
+when it is empty, whereas betterproto loses `Vote(yes=Yes())`. A sub-message that a read created is not present until it
+is assigned or changed. Only then is its `_serialized_on_wire` True, which betterproto.serialized_on_wire returns.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _REPEATED = Label.REPEATED  # Python 3.11 is slow to find a member in its enum
 
 
 class _MadeOnRead:
-    """Class attribute of a list, map or sub-message. Python uses it until the instance's `__dict__` has a value."""
+    """The descriptor for an unset list, map or sub-message field. The first read creates and stores an empty value."""
 
     __slots__ = ("_make", "_name")
 
@@ -71,7 +71,7 @@ class _MadeOnRead:
 
 
 class _Member:
-    """Class attribute of a oneof's member: raises AttributeError while the member is not set."""
+    """The descriptor for a member of a oneof. It raises AttributeError while the member is not set."""
 
     __slots__ = ("_name", "_oneof")
 
@@ -88,7 +88,11 @@ class _Member:
 
 
 class _Touched:
-    """`_serialized_on_wire` of a flat class. Its reads store nothing, so any other entry was assigned."""
+    """The descriptor for `_serialized_on_wire` in a class with only plain scalars, which has no `__setattr__` hook.
+
+    It is True once any field was assigned. Reads of scalars store nothing, so any other entry in the instance's
+    `__dict__` shows an assignment.
+    """
 
     def __get__(self, message: object, owner: type[Any]) -> bool:
         state = {} if message is None else raw_state(message)
@@ -99,14 +103,14 @@ class _Touched:
 
 
 class Message(betterproto.Message):
-    """A betterproto message whose fields are stored plainly. Subclasses are dataclasses, as betterproto's are."""
+    """A betterproto message that stores its fields as plain attributes, for speed. Subclasses are dataclasses."""
 
     # Defaults; an instance's `__dict__` overrides them.
     _serialized_on_wire = True
     _unknown_fields = b""
     _group_current = {}  # noqa: RUF012  # never written to
 
-    # From the plan. Annotations would show in `get_type_hints`, beside those of the fields.
+    # `_orbit_prepare` sets these. They have no annotations, since `get_type_hints` would list them among the fields.
     _orbit_fields = cast(Mapping[str, FieldPlan], {})  # by name
     _orbit_members = cast(Mapping[str, Sequence[str]], {})  # the names of each oneof's members
     _orbit_times = cast(Sequence[str], ())  # the names of the fields that hold Timestamps or Durations
@@ -116,7 +120,7 @@ class Message(betterproto.Message):
 
     def __init_subclass__(cls, **keywords: object) -> None:
         super().__init_subclass__(**keywords)
-        if "__init__" not in vars(cls):  # dataclass keeps an existing one
+        if "__init__" not in vars(cls):  # `dataclass` does not replace an existing `__init__`
             cls.__init__ = _first_init(cls)  # type: ignore[method-assign]
         cls.__replace__ = cls.__replace__  # type: ignore[method-assign]  # dataclass keeps this one, too
         if "__post_init__" in vars(cls):
@@ -158,10 +162,10 @@ class Message(betterproto.Message):
         self._orbit_check()
 
     def _orbit_own_post_init(self) -> None:
-        """The `__post_init__` of a subclass, as it was written. The constructor calls this."""
+        """Run a subclass's own `__post_init__`, without storing the fields again. The constructor calls this."""
 
     def _orbit_check(self) -> None:
-        """Check the values that a library has stored. In this style, only the encoder checks."""
+        """Check the values that a library such as pydantic has stored. Only NullableMessage does this check."""
 
     def _orbit_store(self) -> None:
         state = raw_state(self)
@@ -190,7 +194,10 @@ class Message(betterproto.Message):
     __setattr__ = _orbit_assign  # type: ignore[assignment]
 
     def _orbit_choose(self, oneof: str, name: str, value: object) -> None:
-        """Update a oneof for an assignment to one of its members. A member that is cleared leaves the others alone."""
+        """Record an assignment to a member of a oneof, and remove the earlier member's value.
+
+        Clearing a member that is not the current one changes nothing.
+        """
         state = raw_state(self)
         is_cleared = value is None or value is UNSET
         choices: Mapping[str, str | None] = self._group_current
@@ -224,7 +231,7 @@ class Message(betterproto.Message):
         return not self._orbit_times or self._orbit_has_nanoseconds_of(other)
 
     def _orbit_has_nanoseconds_of(self, other: Message) -> bool:
-        """Return whether the times of two messages agree below the microsecond. Times compare without these digits."""
+        """Return whether the times in two messages have the same digits below the microsecond, which `==` ignores."""
         for name in self._orbit_times:
             value = self.__dict__.get(name)
             other_value = other.__dict__.get(name)
@@ -282,7 +289,7 @@ class Message(betterproto.Message):
         return decode(cls, data)
 
     def is_set(self, name: str) -> bool:
-        """Return whether the field was given a value. A sub-message that was only read was not."""
+        """Return whether the field has been set. A sub-message that a read created, and nobody changed, is not set."""
         field = self._orbit_fields[name]
         value = self.__dict__.get(name)
         if value is None or value is UNSET or value is READ_TIMESTAMP or value is READ_DURATION:
@@ -343,9 +350,10 @@ def _with_state(message: M, state: Mapping[str, Any]) -> M:
 
 
 def plain_times(value: T) -> T:
-    """Return a time without its nanoseconds, or a copy of a message, list, tuple or dict that has only such times.
+    """Return a copy of a value in which each time is exactly a `datetime` or a `timedelta`, without nanoseconds.
 
-    Each time in the result is exactly a `datetime` or a `timedelta`. All other values are returned as they are.
+    The value may be a time, or a message, list, tuple or dict with times at any depth. Other values are returned as
+    they are.
     """
     plain: Any = value
     if isinstance(value, NanoDatetime | NanoTimedelta):
@@ -375,7 +383,7 @@ def _nanoseconds_in(value: Any) -> object:
 
 
 def _is_not_default(field: FieldPlan, value: Any) -> bool:
-    """Return whether a stored value makes its message true, by betterproto's rules."""
+    """Return whether a field's stored value makes `bool(message)` True, by betterproto's rules."""
     if value is None or value is UNSET:
         return False
     if field.label is Label.EXPLICIT or (field.kind == "wrapper" and field.label in (Label.IMPLICIT, Label.ONEOF)):
@@ -388,7 +396,7 @@ def _is_not_default(field: FieldPlan, value: Any) -> bool:
 
 
 def _after_storing(post_init: Callable[[Any], None]) -> Callable[[Any], None]:
-    """Return a subclass's `__post_init__`, which then sees stored fields even if it does not call `super()`."""
+    """Wrap a subclass's `__post_init__`, so that the fields are stored first even if it does not call `super()`."""
 
     @functools.wraps(post_init)
     def store_and_call(message: Message) -> None:
@@ -399,7 +407,7 @@ def _after_storing(post_init: Callable[[Any], None]) -> Callable[[Any], None]:
 
 
 def _attribute(field: FieldPlan, plan: MessagePlan) -> object:
-    """Return the class attribute that stands in for an unset field."""
+    """Return the class attribute that Python finds when a program reads the field while it is unset."""
     if field.oneof is not None:
         return None if plan.nullable else _Member(field.name, field.oneof)
     if field.label is Label.REPEATED:
@@ -420,14 +428,14 @@ def _attribute(field: FieldPlan, plan: MessagePlan) -> object:
 
 
 def _unset_message(cls: type[betterproto.Message]) -> object:
-    """Return an empty message that is not present. The constructor is avoided, as it warns of deprecated classes."""
+    """Return an empty message that counts as absent. This skips the constructor, which warns of deprecated classes."""
     message, state = plan_of(cls).new()
     state["_serialized_on_wire"] = False
     return message
 
 
 def _first_init(cls: type[Message]) -> Callable[..., None]:
-    """Return an `__init__` that builds the real one on first use, when all classes in the annotations exist."""
+    """Return a temporary `__init__` that compiles the real `__init__` on first use, when all field types exist."""
 
     def __init__(self: Message, /, *values: object, **named: object) -> None:  # noqa: N807
         plan_of(cls)

@@ -1,7 +1,7 @@
-"""The plan of a message class: one FieldPlan per field, from betterproto's dataclass metadata.
+"""Describe a message class once, as a *plan*, so that no other module of the codec needs to look at annotations.
 
-betterproto tells the rest only by type annotations: list and dict, datetime for Timestamp, timedelta for Duration,
-Optional for a wrapper. A plan states all of it, so no other module needs to look at annotations.
+A plan has one FieldPlan for each field. Most facts come from betterproto's dataclass metadata. The rest comes from the
+type annotations: list and dict, datetime for Timestamp, timedelta for Duration, and Optional for a wrapper.
 
 betterproto's metadata has no place for some options of a .proto file (`[packed = false]`, the name in JSON).
 `DescribedField` carries them for classes that we generate, or build from descriptors at run time.
@@ -36,7 +36,7 @@ __all__ = [
     "raw_state",
 ]
 
-#: Marks an unset field in an instance's `__dict__`.
+#: The placeholder for an unset field in an instance's `__dict__`.
 UNSET = betterproto.PLACEHOLDER
 
 #: Returns the instance's `__dict__` without betterproto's hook, in half the time of object.__getattribute__.
@@ -44,11 +44,11 @@ raw_state: Callable[[Any], dict[str, Any]] = betterproto.Message.__dict__["__dic
 
 
 class _ReadDuration(timedelta):
-    """Makes READ_DURATION distinct from timedelta(0), which is a single object from Python 3.13 on."""
+    """The class of READ_DURATION. A plain timedelta(0) would not do: from Python 3.13 on, all are the same object."""
 
 
-#: The values of unset Timestamp and Duration fields. A read through betterproto stores the default in place of UNSET;
-#: as it always stores these objects, `is` tells them from values that were set.
+#: What unset Timestamp and Duration fields read as. A read through betterproto stores the default in place of UNSET.
+#: It always stores these very objects, so `is` tells them apart from values that were set.
 READ_TIMESTAMP = datetime(1970, 1, 1, tzinfo=UTC)
 READ_DURATION = _ReadDuration(0)
 
@@ -73,7 +73,7 @@ class Label(enum.Enum):
 
 @dataclass(frozen=True)
 class DescribedField(betterproto.FieldMetadata):
-    """betterproto's metadata, with the options that it leaves out."""
+    """betterproto's metadata of a field, extended by the .proto options that betterproto leaves out."""
 
     packed: bool = True
     proto_name: str | None = None
@@ -90,11 +90,19 @@ _NO_OPTIONS = DescribedField(0, "")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FieldPlan:
-    """One field.
+    """Everything that the codec needs to know about one field of a message class.
 
-    kind: the scalar kind as in a .proto file, or `enum`, `message`, `timestamp`, `duration`, `wrapper`; for a map, the
-    kind of its values. key: scalar kind of a map's keys. wrapped: scalar kind in a wrapper. cls: message or enum class.
-    A string that need not be UTF-8 has the kind `lax_string`. DescribedField explains the rest.
+    Attributes:
+        name: the field's name in Python.
+        kind: the type of a value, also in a list or a map: a scalar type as in a .proto file, or `enum`, `message`,
+            `timestamp`, `duration` or `wrapper`. A string that need not be UTF-8 has the kind `lax_string`.
+        cls: the class of a message or an enum.
+        key: the scalar kind of a map's keys.
+        wrapped: the scalar kind inside a wrapper.
+        oneof: the name of the oneof that the field belongs to.
+        default: the value that an unset `optional` field reads as.
+        delimited: whether a sub-message is encoded as a group.
+        closed: whether a number that the enum does not name becomes an unknown field.
     """
 
     name: str
@@ -116,16 +124,20 @@ class FieldPlan:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessagePlan:
-    """One message class.
+    """Everything that the codec needs to know about one message class.
 
-    fields: sorted by number. oneofs: their names. blank: the `__dict__` of a message without content.
-    lean: the class derives from codec.Message, whose `__dict__` omits unset fields.
-    nullable: the class derives from NullableMessage, whose unset fields with presence read as None.
-    hookless: the class has no hook for assignments, so Python stores and reads its fields as fast as a plain object's.
-    These are the flat classes, and the generated nullable classes without a oneof.
-    flat: a generated class with only single scalars, none with a oneof, a default or a check. The library's own classes
-    are never flat: programs get them by upgrading, and may rely on the hook to clear a field.
-    unset: the values that `field_states` returns for unset fields.
+    Attributes:
+        fields: the plans of its fields, sorted by number.
+        oneofs: the names of its oneofs.
+        blank: the `__dict__` of an empty message.
+        lean: whether the class derives from codec.Message, whose `__dict__` omits unset fields.
+        unset: the values that `field_states` returns for unset fields.
+        flat: whether it is a generated class with only single scalar fields. No field may be in a oneof, be required,
+            have a custom default or be a closed enum. The library's own classes are never flat: programs get them by
+            upgrading, and may rely on the `__setattr__` hook to clear a field.
+        nullable: whether the class derives from NullableMessage, whose unset fields with presence read as None.
+        hookless: whether the class has no `__setattr__` hook, so that its fields are as fast as a plain object's. This
+            is true for flat classes, and for generated nullable classes without a oneof.
     """
 
     cls: type[betterproto.Message]
@@ -139,9 +151,9 @@ class MessagePlan:
     hookless: bool = False
 
     def new(self) -> tuple[Any, dict[str, Any]]:
-        """Return a message without content, and its `__dict__`, 20 times as fast as betterproto's constructor.
+        """Return a new empty message and its `__dict__`, 20 times as fast as betterproto's constructor.
 
-        It counts as present inside another message, as if it had been received.
+        Inside another message, the new message counts as present, as if it had been received.
         """
         message = object.__new__(self.cls)
         state = raw_state(message)
@@ -156,7 +168,7 @@ def plan_of(cls: type[betterproto.Message]) -> MessagePlan:
 
     Raises TypeError when it is not a betterproto message, or when betterproto's metadata does not suffice.
     """
-    # The plan is stored on the class: it lives as long as the class, and `vars` ignores a parent's.
+    # The plan is stored on the class: it lives as long as the class, and `vars` ignores a base class's plan.
     plan: MessagePlan | None = vars(cls).get("_orbit_plan")
     if plan is None:
         plan = _plan(cls)
@@ -167,16 +179,20 @@ def plan_of(cls: type[betterproto.Message]) -> MessagePlan:
 
 
 def field_states(message: betterproto.Message) -> Mapping[str, Any]:
-    """Return each field's value (UNSET or None when not set) and betterproto's own entries. Do not write to it.
+    """Return the stored value of each field by name, with UNSET or None for an unset field.
 
-    Raises TypeError when it is not a betterproto message.
+    The mapping also has betterproto's own entries, such as `_group_current`. Do not write to it.
+    Raises TypeError if `message` is not a betterproto message.
     """
     plan = plan_of(type(message))
     return {**plan.unset, **raw_state(message)} if plan.lean else raw_state(message)
 
 
 def is_sent(field: FieldPlan, value: Any) -> bool:
-    """Return whether the encoder writes a field that has this value in `field_states`, or else refuses the value."""
+    """Return whether a field with this stored value counts as set, so that the encoder does not skip it.
+
+    The result is also True for an invalid value, which the encoder then refuses.
+    """
     if value is UNSET or value is None:
         return False
     label = field.label
@@ -193,7 +209,7 @@ def is_sent(field: FieldPlan, value: Any) -> bool:
 
 
 def _is_empty(field: FieldPlan, value: Any) -> bool:
-    """Return whether a list or map has no items, or a scalar is written as its default is."""
+    """Return whether a list or map has no items, or a scalar encodes to the same bytes as its default."""
     if field.label is Label.REPEATED:
         return not (value if type(value) is list else list_to_send(value))
     if field.label is Label.MAP:
@@ -211,10 +227,12 @@ def has_content(message: betterproto.Message) -> bool:
 
 
 def converted(value: Any, cls: type[betterproto.Message]) -> Any:
-    """Return the value as a message that the functions of `cls` can read. Raises TypeError unless it is a `cls`.
+    """Return a sub-message in a form that the compiled functions of `cls` can read.
 
-    A subclass has at least the same fields. A well-known type has several classes, which store their fields in
-    different ways; its message is then copied, without its sub-messages.
+    An instance of a subclass has at least the same fields, and is usually returned unchanged. But a well-known type has
+    several classes, which store their fields in different ways. For those, the result is a shallow copy of class `cls`.
+
+    Raises TypeError unless the value is an instance of `cls`.
     """
     if not isinstance(value, cls):
         expected, found = names_apart(cls, type(value))
@@ -341,7 +359,7 @@ def _field(
 
 
 def _is_in_oneof(meta: betterproto.FieldMetadata, metadata: betterproto.ProtoClassMetadata) -> bool:
-    """Return whether the field's group is a oneof of the .proto file."""
+    """Return whether a field's `group` is a real oneof, and not the synthetic oneof of a proto3 `optional` field."""
     return (
         isinstance(meta, DescribedField)
         or not meta.optional

@@ -1,8 +1,8 @@
-"""The scalar kinds of protobuf: how to write each, how to read it when packed, and its default.
+"""The scalar types of protobuf: how to write each type, how to read it when packed, and its default.
 
-Kinds are named as in a .proto file. A `write` function returns the bytes after the tag, with the length for strings and
-bytes, and raises TypeError, ValueError or struct.error for a value that the kind cannot carry. encoder.py and
-decoder.py generate fast paths for the common cases; this module covers all cases.
+The types are called *kinds* here, and are named as in a .proto file. A `write` function returns the bytes after the
+tag, including the length for strings and bytes. It raises TypeError, ValueError or struct.error for a value that the
+kind cannot carry. encoder.py and decoder.py generate fast paths for the common cases; this module covers all cases.
 """
 
 from __future__ import annotations
@@ -42,7 +42,14 @@ Reader = Callable[[bytes, int, int], tuple[int, int]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scalar:
-    """One kind. Exactly one of `reader` (varints) and `layout` (fixed width) is set; neither for strings and bytes."""
+    """How one scalar type of protobuf is encoded and decoded.
+
+    Attributes:
+        write: returns the bytes that follow the tag of a value.
+        reader: reads the rest of a varint after its first byte. None unless the type is a varint.
+        layout: the struct of a type with a fixed width. None for other types.
+        zigzag: whether the varint has zigzag encoding, as sint32 and sint64 have.
+    """
 
     wire_type: int
     default: object
@@ -81,7 +88,7 @@ class Scalar:
             value = buffer[pos]
             pos += 1
             if value > 127:
-                value, pos = self.reader(buffer, pos, value)  # type: ignore[misc]  # set, for there is no layout
+                value, pos = self.reader(buffer, pos, value)  # type: ignore[misc]  # a varint has a reader
             values.append(value)
         if pos > end:
             raise overrun(pos, end)
@@ -117,7 +124,7 @@ def _unpack_short_varints(body: bytes, most_bits: int) -> list[int] | None:
 
 
 def _pack_by_table(values: Sequence[Any], scalar: Scalar) -> bytes:
-    """Return the varints of integers. On CPython, a look-up costs less than the arithmetic for a single byte."""
+    """Encode integers as packed varints, mostly from a table. On CPython, a lookup is cheaper than arithmetic."""
     write = scalar.write
     table = _short_varints(scalar.zigzag)
     if scalar.zigzag:
@@ -135,7 +142,7 @@ def _pack_by_table(values: Sequence[Any], scalar: Scalar) -> bytes:
 
 @functools.cache
 def _short_varints(zigzag: bool) -> Sequence[bytes]:
-    """Return the varints of one or two bytes by their number (0.7 MB). Negative numbers count from the table's end."""
+    """Return a table of all varints of one or two bytes (0.7 MB), indexed by their value, also a negative value."""
     if zigzag:
         unsigned = _short_varints(False)
         return [*unsigned[::2], *unsigned[::-2]]
@@ -143,7 +150,7 @@ def _short_varints(zigzag: bool) -> Sequence[bytes]:
 
 
 def _pack_by_loop(values: Sequence[Any], scalar: Scalar) -> bytes:
-    """Return the varints of integers. PyPy compiles this loop, and is slow to join many short parts."""
+    """Encode integers as packed varints, byte by byte. PyPy compiles this loop, and is slow to join short parts."""
     body = bytearray()
     limit = 1 << scalar.unchanged_bits - 1
     for value in values:

@@ -1,8 +1,8 @@
 """The base of generated service stubs: like betterproto's, but a channel may make a whole unary call in one step.
 
-If the channel has `unary_unary(path, request, reply_type, *, timeout, deadline, metadata)`, the stub calls that. If a
-call has `send_all(messages)`, it iterates the request stream itself. Other channels, such as grpclib's, are used as
-betterproto uses them.
+If the channel has `unary_unary(path, request, reply_type, *, timeout, deadline, metadata)`, the stub calls that method.
+If a call has `send_all(messages)`, the stub lets the call iterate the request stream. With other channels, such as
+grpclib's, the stub works as betterproto's does.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ T = TypeVar("T", bound=betterproto.Message)
 
 
 class ServiceStub(betterproto.ServiceStub):
-    """Stubs that derive from it behave like betterproto's on every channel."""
+    """The base class of generated stubs. It behaves like betterproto's, and uses a channel's faster methods if any."""
 
     def __init__(
         self, channel: Any, *, timeout: float | None = None, deadline: Any = None, metadata: Any = None

@@ -1,4 +1,4 @@
-"""The well-known types that betterproto shows as Python values: Timestamp, Duration and the wrappers.
+"""Convert protobuf's Timestamp and Duration to datetime and timedelta, and back, without losing nanoseconds.
 
 A time with digits below the microsecond becomes a subclass of datetime or timedelta that keeps them. The subclasses
 compare, hash and compute in microseconds, as their bases do. So programs that expect a plain time keep working, and a
@@ -26,7 +26,10 @@ _64_BITS = 0xFFFF_FFFF_FFFF_FFFF
 
 
 def _adapt_for_sqlite(time: NanoDatetime | NanoTimedelta, protocol: object) -> object:
-    """Return what sqlite3 stores for the plain time, or None. It looks for adapters only by the exact class."""
+    """Adapt a time with nanoseconds for sqlite3, by the adapter of datetime or timedelta. Return None without one.
+
+    sqlite3 looks up adapters only by the exact class, so it would not find the adapter for a subclass.
+    """
     sqlite3 = sys.modules.get("sqlite3")
     if sqlite3 is None or protocol is not sqlite3.PrepareProtocol:
         return None
@@ -120,14 +123,14 @@ class NanoTimedelta(timedelta):
 
 
 def extra_nanoseconds(value: object) -> int:
-    """Return what a time has beyond its microseconds, and 0 for all other values."""
+    """Return the nanoseconds below the microsecond of a NanoDatetime or NanoTimedelta, and 0 for any other value."""
     if isinstance(value, NanoDatetime):
         return value.nanosecond
     return value.nanoseconds if isinstance(value, NanoTimedelta) else 0
 
 
 def with_nanosecond(moment: datetime, nanosecond: int) -> datetime:
-    """Return the time with these nanoseconds after its microsecond, or the time itself for none."""
+    """Return a NanoDatetime that adds `nanosecond` (0 to 999) to a moment. For 0, return the moment itself."""
     if not nanosecond:
         return moment
     precise = NanoDatetime.combine(moment.date(), moment.timetz())
@@ -139,7 +142,11 @@ _NANO_EPOCH = NanoDatetime(1970, 1, 1, tzinfo=UTC)
 
 
 def join_timestamp(seconds: int, nanos: int, offset: int) -> datetime:
-    """Return a Timestamp's two fields as a datetime in UTC. offset: where the value ends, for the error."""
+    """Return a Timestamp's two fields as a datetime in UTC. Raises Fault outside the years 1 to 9999.
+
+    Args:
+        offset: the value's position in the buffer, which the Fault reports.
+    """
     try:
         since_epoch = timedelta(0, seconds, nanos // 1000)
         if not nanos % 1000:
@@ -165,7 +172,11 @@ def split_timestamp(value: datetime) -> tuple[int, int]:
 
 
 def join_duration(seconds: int, nanos: int, offset: int) -> timedelta:
-    """Return a Duration's two fields as a timedelta. offset: where the value ends, for the error."""
+    """Return a Duration's two fields as a timedelta. Raises Fault if a timedelta cannot hold them.
+
+    Args:
+        offset: the value's position in the buffer, which the Fault reports.
+    """
     try:
         if not nanos % 1000:
             return timedelta(0, seconds, nanos // 1000)

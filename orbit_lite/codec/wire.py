@@ -46,9 +46,13 @@ _HIGH_SHIFTS = tuple(range(0, 42, 7))
 
 
 class Fault(Exception):
-    """Broken bytes. While it leaves nested messages, each level puts its field's name at the front of `path`.
+    """The bytes are no valid protobuf. This is the decoder's internal error, which becomes a DecodeError.
 
-    between: the fault is in a tag, so it belongs to the message as a whole and not to the field before it.
+    Attributes:
+        offset: the position of the fault in the buffer.
+        between: whether the fault is in a tag or an unknown field. It then belongs to the message as a whole, and not
+            to the field before it.
+        path: the names of the fields that lead to the fault. Each enclosing message puts its field's name in front.
     """
 
     def __init__(self, problem: str, offset: int, *, between: bool = False) -> None:
@@ -60,14 +64,17 @@ class Fault(Exception):
 
 
 class NotesNeeded(Fault):
-    """Decoding must start again, with a NotedBuffer."""
+    """Tells `decode` to start again with a NotedBuffer, because the message has a group or lacks a required field."""
 
 
 class NotedBuffer(bytes):
-    """A buffer with what its decoders have learnt. Only groups and missing required fields pay for one.
+    """Bytes to decode, on which the decoders of nested messages can leave notes.
 
-    groups: the results of `read_group` by position, so that nested groups are scanned once.
-    incomplete: a message lacked a required field, which a later part of that message may still have brought.
+    Valid messages need this slower buffer only if they have groups, or seem to lack a required field.
+
+    Attributes:
+        groups: the results of `read_group` by position, so that nested groups are scanned only once.
+        incomplete: whether a message lacked a required field. A later part of that message may still have set it.
     """
 
     def __init__(self, _: object) -> None:
@@ -76,7 +83,7 @@ class NotedBuffer(bytes):
 
 
 def notes_of(buffer: bytes) -> NotedBuffer:
-    """Return the buffer if it takes notes. Raises NotesNeeded."""
+    """Return the buffer if it is a NotedBuffer. Otherwise raise NotesNeeded, which restarts decoding with one."""
     if not isinstance(buffer, NotedBuffer):
         raise NotesNeeded("", 0)
     return buffer
@@ -88,15 +95,15 @@ def overrun(pos: int, end: int) -> Fault:
 
 
 # ---------------------------------------------------------------- reading
-# `value` is the first byte, which the caller has read and which is 128 or more; `pos` is the position after it. The sum
-# still contains each byte's continuation bit; the next byte subtracts it: (byte - 1) << shift. These tables
-# have that term for each byte, by the byte's place in the varint.
+# `value` is the varint's first byte (128 or more), which the caller has read; `pos` is the position after it.
+# The functions add the bytes without masking their continuation bits. Instead, each further byte adds the term
+# (byte - 1) << shift, which cancels the continuation bit of the byte before. These tables hold that term for each byte.
 
 SECOND, THIRD, _FOURTH, _FIFTH = (tuple(byte - 1 << shift for byte in range(256)) for shift in _SHORT_SHIFTS)
 
 
 def read_uint64(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read the rest of a varint of 64 bits."""
+    """Read a 64-bit varint whose first byte is `value`. Return the number and the position after it."""
     second = buffer[pos]
     if second < 128:
         return value + SECOND[second], pos + 1
@@ -107,7 +114,11 @@ def read_uint64(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
 
 
 def read_long_varint(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read a varint of 64 bits from its fourth byte on. value: the sum of the first three."""
+    """Read a 64-bit varint from its fourth byte on. Return the number and the position after it.
+
+    Args:
+        value: the sum of the terms for the first three bytes.
+    """
     fourth = buffer[pos]
     if fourth < 128:
         return value + _FOURTH[fourth], pos + 1
@@ -127,26 +138,26 @@ def read_long_varint(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
 
 
 def read_int64(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read the rest of a varint of 64 bits, as two's complement."""
+    """Read a signed 64-bit varint whose first byte is `value`. Return the number and the position after it."""
     value, pos = read_uint64(buffer, pos, value)
     return value - (1 << 64) if value > 0x7FFF_FFFF_FFFF_FFFF else value, pos
 
 
 def read_uint32(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read the rest of a varint and keep its lower 32 bits."""
+    """Read a varint whose first byte is `value`. Return its lower 32 bits and the position after it."""
     value, pos = read_uint64(buffer, pos, value)
     return value & 0xFFFF_FFFF, pos
 
 
 def read_int32(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read the rest of a varint and keep its lower 32 bits, as two's complement."""
+    """Read a varint whose first byte is `value`. Return its lower 32 bits, signed, and the position after it."""
     value, pos = read_uint64(buffer, pos, value)
     value &= 0xFFFF_FFFF
     return value - (value >> 31 << 32), pos
 
 
 def read_length(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read the rest of a length."""
+    """Read a length whose first byte is `value`. Return the length and the position after it."""
     if buffer[pos] < 128:
         return value + SECOND[buffer[pos]], pos + 1
     for shift in _SHORT_SHIFTS:
@@ -161,7 +172,10 @@ def read_length(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
 
 
 def read_tag(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
-    """Read the rest of a tag. It may have an invalid wire type or field number; `skip` checks that."""
+    """Read a tag whose first byte is `value`. Return the tag and the position after it.
+
+    The tag may have an invalid wire type or field number; `skip` checks that.
+    """
     start = pos - 1
     try:
         if buffer[pos] < 128:
@@ -180,9 +194,12 @@ def read_tag(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
 
 
 def skip(buffer: bytes, pos: int, end: int, tag: int, depth: int) -> int:
-    """Return the position after the value of an unknown field, groups included.
+    """Return the position after the value of an unknown field, which may be a group.
 
-    depth: how many levels of groups may still be opened.
+    Args:
+        pos: the position after the field's tag.
+        end: where the enclosing message ends.
+        depth: how many levels of groups may still be opened.
     """
     wire_type = tag & 7
     if tag < 8:
@@ -267,9 +284,9 @@ def tag_of(number: int, wire_type: int) -> int:
 
 @cache
 def head_table(tag: int) -> Sequence[bytes]:
-    """Return the encoded tag joined with each byte below 128, which may follow it as a short length or a small number.
+    """Return a table whose entry `n` is the encoded tag followed by the byte `n`, for each `n` below 128.
 
-    All messages share one table per tag; it takes about 5 KB.
+    That byte is a short length or a small number. All messages share one table for each tag; it takes about 5 KB.
     """
     encoded = varint(tag)
     return tuple(encoded + byte for byte in ONE_BYTE)

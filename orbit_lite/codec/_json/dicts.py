@@ -1,7 +1,7 @@
-"""The dict methods of messages: `to_dict` and `from_dict` with JSON's values, and the `pydict` pair with Python's.
+"""Implement a message's `to_dict` and `from_dict` (JSON values), and `to_pydict` and `from_pydict` (Python values).
 
-They take betterproto's arguments and are as lenient: unknown names are passed over, names may have any casing, and the
-keys of a map keep their type. They also read what betterproto's methods wrote.
+The methods take betterproto's arguments, and are as lenient as betterproto's: they ignore unknown names, accept names
+in any casing, and keep the type of a map's keys. They also read the dicts that betterproto's methods wrote.
 """
 
 from __future__ import annotations
@@ -33,10 +33,13 @@ _BELOW_MICROSECOND = re.compile(r":\d\d[.,]\d{6}(\d{1,3})", re.ASCII)
 
 
 class _Column(NamedTuple):
-    """How a field appears in a dict.
+    """How to write one field of a message into a dict.
 
-    usual: the class that the field's values have, unless a program gave others. None if they have no short way.
-    show: converts a usual value that is no message. None if the value stays as it is.
+    Attributes:
+        key: the field's key in the dict.
+        is_single: whether the field is neither a list nor a map.
+        usual: the class of the field's usual values, which take a fast path. None if the field has no fast path.
+        show: converts a usual value that is no message. None if the value needs no conversion.
     """
 
     key: str
@@ -50,8 +53,9 @@ class DictWriter:
     """Converts messages of a class to dicts.
 
     Args:
-        defaults: fields that are not set appear too.
-        python: values stay as they are, and do not become JSON's.
+        casing: converts the name of a field to its key.
+        defaults: whether to include the fields that are not set.
+        python: whether to keep Python values, such as datetimes, and not convert them to JSON values.
     """
 
     def __init__(self, cls: type, casing: Casing, *, defaults: bool, python: bool) -> None:
@@ -62,7 +66,12 @@ class DictWriter:
         self._columns: dict[type, dict[str, _Column]] = {}
 
     def write(self, message: Any, around: tuple[type, ...] = ()) -> dict[str, Any]:
-        """Return the message as a dict. around: the classes of the messages that it is in, if defaults appear."""
+        """Return the message as a dict.
+
+        Args:
+            around: the classes of the enclosing messages. They stop the defaults of a recursive message from nesting
+                without end.
+        """
         cls = type(message)
         columns = self._columns.get(cls) or self._columns_of(cls)
         if self._defaults:
@@ -105,7 +114,7 @@ class DictWriter:
                 value = ()
             if value is not None:
                 written[column.key] = self._write_field(column, value, around)
-            elif not takes_null(field):  # None would set it
+            elif not takes_null(field):  # for a Value or NullValue, None would be read back as a set null
                 written[column.key] = None
         return written
 
@@ -174,7 +183,10 @@ _WRITER = Writer(False, known_class)
 
 
 def _short_way(field: FieldPlan) -> tuple[type | None, Callable[[Any], Any] | None]:
-    """Return `usual` and `show` of a field's column."""
+    """Return the fast path for a field: the class of its usual values, and the function that converts them for JSON.
+
+    The class is None if there is no fast path. The function is None if the values need no conversion.
+    """
     if origin_of(field.cls) in (*_PLAIN, pb.Any, pb.FieldMask, pb.NullValue):
         return None, None
     if field.kind == "message":
@@ -193,12 +205,15 @@ def _short_way(field: FieldPlan) -> tuple[type | None, Callable[[Any], Any] | No
 
 
 def _is_chosen(member: FieldPlan, state: Mapping[str, Any]) -> bool:
-    """Return whether the member is the set one of its oneof. A constructor may have stored others too."""
+    """Return whether a field is the current member of its oneof. A constructor may have stored other members too."""
     return bool(state["_group_current"][member.oneof] == member.name)
 
 
 def _plain_types(cls: type) -> tuple[type, ...]:
-    """Return the types that stand for plain values within this class. Earlier classes take them as other messages."""
+    """Return the well-known types that appear as plain values in the dicts of this class: Struct, Value and ListValue.
+
+    The result is empty for classes from betterproto's generator, which treat these types as ordinary messages.
+    """
     return _PLAIN if hasattr(cls, "_full_name") else ()
 
 
@@ -228,7 +243,10 @@ def read_plain(cls: type[Any], value: Any) -> Any:
 
 
 def _as_json(value: Any, depth: int) -> Any:
-    """Return a plain value with only JSON's classes in it. What has no such form is left for the reader to refuse."""
+    """Convert nested tuples, mappings, numpy values and Structs to JSON's classes.
+
+    A value without a JSON form is returned unchanged, and the reader refuses it later.
+    """
     if depth == 0 or value is None or type(value) in (str, int, float, bool):
         return value
     if isinstance(value, _PLAIN):
@@ -241,13 +259,17 @@ def _as_json(value: Any, depth: int) -> Any:
 
 
 def _read_time(text: str) -> datetime:
-    """Return the time in any form of ISO 8601 that Python reads, with its nanoseconds."""
+    """Parse any form of ISO 8601 that `datetime.fromisoformat` reads, and keep its nanoseconds."""
     digits = _BELOW_MICROSECOND.search(text)
     return with_nanosecond(datetime.fromisoformat(text), int(digits[1].ljust(3, "0")) if digits else 0)
 
 
 class DictReader:
-    """Converts dicts to messages of a class. python: values are Python's, and not JSON's."""
+    """Converts dicts to messages of a class.
+
+    Args:
+        python: whether the dicts hold Python values, such as datetimes, instead of JSON values.
+    """
 
     def __init__(self, cls: type, *, python: bool) -> None:
         self._plain = _plain_types(cls)
@@ -255,7 +277,11 @@ class DictReader:
         self._reader = Reader()
 
     def read(self, cls: type[Any], given: Mapping[str, Any], state: Mapping[str, Any] | None = None) -> dict[str, Any]:
-        """Return the values of the fields that a dict gives, merged with the sub-messages in `state`."""
+        """Convert a dict to field values for a message of class `cls`, by field name. Raises ValueError.
+
+        Args:
+            state: the fields of an existing message. New sub-messages are merged with the sub-messages there.
+        """
         if not hasattr(given, "items"):
             raise leaves.unexpected("a dict", given)
         values = {}
@@ -271,7 +297,7 @@ class DictReader:
         return values
 
     def merge(self, message: Any, given: Mapping[str, Any]) -> Any:
-        """Set the fields that a dict gives, and return the message. Raises ValueError."""
+        """Set a message's fields from a dict, and return the message. Raises ValueError."""
         for name, value in self.read(type(message), given, field_states(message)).items():
             setattr(message, name, value)
         message._serialized_on_wire = True

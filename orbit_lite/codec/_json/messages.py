@@ -27,7 +27,7 @@ Json: TypeAlias = Any  # dict[str, Json] | list[Json] | str | int | float | bool
 #: unknown names.
 Types = Callable[[str], type[betterproto.Message]]
 
-#: Messages inside messages, the outermost one counted, as in google.protobuf's JSON.
+#: The most levels of nested messages, including the outermost, as in google.protobuf's JSON.
 MAX_DEPTH = 100
 
 #: Messages that JSON shows as their single value, and the kind of that value.
@@ -35,14 +35,15 @@ WRAPPERS = {cls: kind for cls in WELL_KNOWN.values() if (kind := cls.__name__.re
 #: All messages that JSON shows as their only field.
 BARE: tuple[type[Any], ...] = (*WRAPPERS, pb.ListValue, pb.Struct)
 _ORIGINS: dict[str, type[Any]] = {**WELL_KNOWN, "google.protobuf.NullValue": pb.NullValue}
-#: MAX_DEPTH levels of JSON can be twice as many in bytes, where a map entry is a message too.
+#: The limits for decoding. MAX_DEPTH levels in JSON can be twice as many in bytes, where a map entry is a message too.
 _OWN = CodecLimits(max_depth=2 * MAX_DEPTH)
 
 
 class JsonError(SerializationError):
     """JSON that does not fit the message, or a message that JSON cannot show.
 
-    path: the place in the JSON, such as `$.operations[2].operationId`; `$` is the whole value.
+    Attributes:
+        path: the place in the JSON, such as `$.operations[2].operationId`; `$` is the whole value.
     """
 
     orb_code = "ORB-1507"
@@ -59,7 +60,7 @@ def known_class(full_name: str) -> type[betterproto.Message]:
 
 
 def origin_of(cls: Any) -> Any:
-    """Return betterproto's class of the same well-known type. Any other class is its own origin."""
+    """Return betterproto's class for any class of a well-known type. Return other classes unchanged."""
     return _ORIGINS.get(getattr(cls, "_full_name", ""), cls)
 
 
@@ -75,23 +76,23 @@ def class_of_url(url: str, types: Types, path: str) -> type[Any]:
 
 
 def name_of(cls: Any) -> str:
-    """Return the full name of a message or enum class, or its Python name if it knows no other."""
+    """Return the full .proto name of a message or enum class, or its Python name if the class records none."""
     name: str = getattr(cls, "_full_name", cls.__name__)
     return name
 
 
 def shown(name: object) -> str:
-    """Return the name of a JSON member as text for a path, on one line."""
+    """Return the name of a JSON member as it appears in an error's path: on one line, and shortened."""
     return quote(name if isinstance(name, str) else repr(name), 80)
 
 
 def member(path: str, name: object) -> str:
-    """Return the path of a map entry."""
+    """Return an error's path for the entry `name` of the map at `path`."""
     return f'{path}["{shown(name)}"]'
 
 
 def hint(name: object, known: Iterable[str]) -> str:
-    """Return a hint with the closest known name, or with all names when they are few."""
+    """Return the end of an error about an unknown name: the closest known name, or all names if they are few."""
     known = list(dict.fromkeys(known))
     if close := difflib.get_close_matches(str(name)[:100], known, 1):
         return f"; did you mean {close[0]}?"
@@ -103,9 +104,15 @@ def too_deep(path: str) -> JsonError:
 
 
 class Reader:
-    """Builds messages from JSON. depth: how many levels may still follow, this one included.
+    """Builds messages from JSON values.
 
-    complete: required fields must be given.
+    The methods take `path`, the place in the JSON for errors, and `depth`, the number of message levels that are still
+    allowed, including the current level.
+
+    Args:
+        types: returns the class for the full name of a message in an Any.
+        ignore_unknown: whether to skip fields and enum values that a class lacks.
+        complete: whether a missing required field is an error.
     """
 
     def __init__(self, types: Types = known_class, *, ignore_unknown: bool = False, complete: bool = True) -> None:
@@ -206,7 +213,7 @@ class Reader:
         return {key: item for key, item in entries.items() if item is not UNSET}
 
     def single(self, field: FieldPlan, value: Json, path: str, depth: int) -> Any:
-        """Return one value of a field, or UNSET for an unknown one of an enum that is ignored."""
+        """Convert one JSON value of a field, such as a list item. Return UNSET for an ignored unknown enum value."""
         if field.kind == "message":
             if value is None and origin_of(field.cls) is not pb.Value:
                 raise JsonError(path, "null cannot be in a list or map")
@@ -298,7 +305,15 @@ def _read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
 
 
 class Writer:
-    """Converts messages to JSON. depth: how many levels may still follow, this one included."""
+    """Converts messages to JSON values.
+
+    The methods take `path`, the place in the JSON for errors, and `depth`, the number of message levels that are still
+    allowed, including the current level.
+
+    Args:
+        defaults: whether to include scalars, lists and maps that are not set.
+        types: returns the class for the full name of a message in an Any.
+    """
 
     def __init__(self, defaults: bool, types: Types) -> None:
         self._defaults = defaults

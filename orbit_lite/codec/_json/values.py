@@ -1,6 +1,6 @@
-"""Convert the single values of protobuf's JSON, both ways: numbers, bytes, times and masks.
+"""Convert single values to and from protobuf's JSON: numbers, bytes, times and field masks.
 
-Functions that read raise ValueError with a sentence about the value; the caller adds its place.
+A function that reads raises ValueError with a sentence about the value. The caller adds the value's path.
 
 Source: https://protobuf.dev/programming-guides/json/.
 """
@@ -70,7 +70,7 @@ def show_scalar(kind: str, value: Any) -> Any:
 
 
 def _shortest(value: float) -> float:
-    """Return the number with the fewest digits, at least six, that is the same 32-bit float."""
+    """Round a number to the fewest digits, at least six, that still give the same 32-bit float."""
     for digits in range(6, 9):
         rounded = float(f"{value:.{digits}g}")
         if struct.pack("<f", rounded) == struct.pack("<f", value):
@@ -111,7 +111,10 @@ def _read_bool(value: Any) -> bool:
 
 
 def read_integer(value: Any) -> int:
-    """Return the integer in a number or text. Raises ValueError far beyond 64 bits: it might be too big to print."""
+    """Return the integer that a JSON number or string stands for.
+
+    Raises ValueError for any other value, and for a number far beyond 64 bits, which might be too big to print.
+    """
     number: Any = value
     if isinstance(value, str) and _NUMBER.fullmatch(value):
         number = Decimal(value)

@@ -37,7 +37,7 @@ _Value = TypeVar("_Value")
 
 
 class Extension(Generic[_Extended, _Value]):
-    """A field that one .proto file adds to a message of another. Generated modules construct these objects.
+    """A field that one .proto file adds to a message of another file. Generated modules construct these objects.
 
     Each method raises TypeError for a message of another type, and DecodeError if the extension's bytes are invalid.
 
@@ -46,7 +46,7 @@ class Extension(Generic[_Extended, _Value]):
         extended: the full name of the message that it extends.
         field: its declaration, from `orbit_lite.codec.generated.field`.
         hint: returns the type of its value. It is called on first use, when all classes exist.
-        nullable: it was generated with `--unset none`.
+        nullable: whether the extension was generated with `--unset none`.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class Extension(Generic[_Extended, _Value]):
         return f"<extension {self._full_name} of {self._extended}>"
 
     def get(self, message: _Extended) -> _Value:
-        """Return the value, or what an unset field would read as. A list or sub-message is a copy."""
+        """Return the extension's value, or the value of an unset field of its type. A list or sub-message is a copy."""
         value: _Value = self._read(message).value
         return value
 
@@ -85,7 +85,7 @@ class Extension(Generic[_Extended, _Value]):
             message._unknown_fields = others
 
     def _read(self, message: _Extended) -> Any:
-        """Return the holder of the message's unknown fields."""
+        """Decode the message's unknown fields as a *holder*, a message whose only field `value` is this extension."""
         if _full_name_of(type(message)) != self._extended:
             raise TypeError(f"{self._full_name} extends {self._extended}, not {type(message).__name__}")
         return decode(self._holder, message._unknown_fields)

@@ -79,7 +79,7 @@ def options_of(cls: type[Any], name: str | None = None, *, oneof: str | None = N
 
 
 def _generated_base_of(cls: type[Any]) -> type[Any]:
-    """Return the class itself, or its base that the generator wrote. Raises TypeError."""
+    """Return the generated class that `cls` is or derives from. Raises TypeError if there is none."""
     for base in getattr(cls, "__mro__", ()):
         if "_full_name" in vars(base) or ServiceBase in base.__bases__:
             return base  # type: ignore[no-any-return]  # a class
@@ -141,7 +141,7 @@ def _part_of(generated: Any, descriptor: Any, name: str) -> Any:
 
 @cache
 def _pool_of(module_name: str) -> DescriptorPool:
-    """Return the descriptors at the root of a generated module's package. Raises DescriptorError."""
+    """Load the descriptors.binpb of the generated package that contains a module. Raises DescriptorError."""
     module: Any = sys.modules[module_name]
     # The root is the module, a package around it, or the folder on `sys.path`. A loader also reads from a zip file.
     for folder in PurePath(module.__file__).parents[: module_name.count(".") + 2]:
@@ -152,7 +152,7 @@ def _pool_of(module_name: str) -> DescriptorPool:
 
 @cache
 def _pool_from(descriptor_set: bytes) -> DescriptorPool:
-    """Return a pool that all modules of one package share."""
+    """Return a pool with the files of a descriptor set. The cache lets all modules of a package share one pool."""
     pool = DescriptorPool()
     pool.add_set(descriptor_set)
     return pool

@@ -1,8 +1,8 @@
-"""What our classes of the well-known types have in common.
+"""The base classes for our versions of protobuf's well-known types, which make all versions interchangeable.
 
 One well-known type has up to three classes: betterproto's, ours for the default style, and ours for `--unset none`.
-Ours derive from betterproto's. An instance of any of them may stand for each of the others: it passes `isinstance`,
-it compares equal, and the encoder takes it.
+Our classes derive from betterproto's. An instance of any of the three can be used as either of the others: it passes
+`isinstance`, it compares equal, and the encoder takes it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _ORIGINS: dict[type, type] = {}
 
 @typing.dataclass_transform(eq_default=False)
 def well_known(name: str) -> Callable[[type[T]], type[T]]:
-    """Declare our class of the type `google.protobuf.NAME`."""
+    """Return a decorator that declares a class as our version of the type `google.protobuf.{name}`."""
     full_name = f"google.protobuf.{name}"
 
     def declare(cls: Any) -> Any:
@@ -45,7 +45,11 @@ def well_known(name: str) -> Callable[[type[T]], type[T]]:
 
 
 def class_named(full_name: str, *, nullable: bool) -> type[Any] | None:
-    """Return a well-known type in this style, or a generated class that has been imported, or None."""
+    """Return the class for a message's full name: a well-known type or an imported generated class, else None.
+
+    Args:
+        nullable: whether to prefer the `--unset none` version of a well-known type.
+    """
     return _CLASSES.get((full_name, nullable)) or _CLASSES.get((full_name, False)) or CLASSES.get(full_name)
 
 

@@ -1,7 +1,7 @@
-"""The well-known types in modules that were generated without `--unset none`.
+"""The well-known types for modules that were generated without `--unset none`.
 
-Reading an unset member of this `Value` raises AttributeError. `Struct`, `ListValue` and `Any` lead to such values. All
-other classes are the same as in `orbit_lite.codec.well_known`.
+Reading an unset member of this module's `Value` raises AttributeError. `Struct`, `ListValue` and `Any` have their own
+classes here, because they can contain such a `Value`. All other classes are those of `orbit_lite.codec.well_known`.
 """
 
 # Their fields hold our classes, where those of the bases hold betterproto's.
