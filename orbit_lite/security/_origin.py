@@ -1,6 +1,7 @@
-"""What a restore or a recovery leaves in the data directory for the node's first start.
+"""The file in which a restore or a recovery tells the node's first start which cluster it continues.
 
-The node chooses its cluster id and its certificates before it opens the log, and the keys may be copied in later.
+The log cannot carry these facts: the node chooses its cluster id and its certificates before it opens the log, and the
+keys may be copied in later.
 """
 
 from __future__ import annotations
@@ -22,11 +23,16 @@ _FORMAT: Final = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """The cluster that a restored store founds, and the latest that is known of the old one's CAs.
+    """The ids of a restored cluster, and the last known certificate authorities (CAs) of the cluster it continues.
 
-    former_ids: the ids of the clusters that it continues. realm: the cluster's name in its certificates. roots: the
-    trusted CAs, oldest first. expires: when the last of them does. withdrawn: digests of CAs that are no longer
-    trusted. is_settled: the log has the CAs and the certificate with which the node began.
+    Attributes:
+        founding: the id of this restore.
+        former_ids: the ids of the clusters that the restored cluster continues.
+        realm: the cluster's name in its certificates.
+        roots: the certificates of the trusted CAs, oldest first.
+        expires: when the last of these CAs expires.
+        withdrawn: the digests of CAs that are no longer trusted.
+        is_settled: whether the log has recorded the CAs and the certificate with which the node began.
     """
 
     cluster_id: str

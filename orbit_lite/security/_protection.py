@@ -26,7 +26,7 @@ __all__ = ["Protection"]
 #: Seconds between two checks of the files.
 _INTERVAL = 5.0
 
-#: Enough for orchestrators and load balancers.
+#: Limits of the server for health probes. They are enough for orchestrators and load balancers.
 _FOR_PROBES = ServerConfig(max_connections=100, max_concurrent_streams=10, max_message_size=1024)
 
 
@@ -36,7 +36,7 @@ def _refuse_all_but_probes(call: ServerCall[Any, Any]) -> None:
 
 
 class CertificateSource(Protocol):
-    """The node's `Certificates`, or what one of its other shards knows of them."""
+    """Provides a node's certificate files and revocations: `Certificates`, or a shard's view of that object."""
 
     node_id: NodeId
     record: SecurityRecord
@@ -49,10 +49,12 @@ class CertificateSource(Protocol):
 
 
 class Protection:
-    """Holds a node's credentials and guard.
+    """Holds a node's TLS credentials and its guard, and closes the connections of peers that lose their trust.
 
-    authenticate: checks bearer tokens, instead of the token file. partners: nodes of other clusters that may take part
-    in transactions. patience: seconds for the calls on a connection that is no longer trusted.
+    Args:
+        authenticate: checks bearer tokens, instead of the token file.
+        partners: nodes of other clusters that may take part in transactions.
+        patience: seconds in which open calls may finish on a connection that is no longer trusted.
     """
 
     def __init__(
@@ -102,16 +104,16 @@ class Protection:
 
     @property
     def allow(self) -> AllowCall | None:
-        """Decides who may call which method of an actor; None = there are no rules."""
+        """The function that decides who may call which method of an actor; None if there are no rules."""
         return self.guard.check_actor if self.guard is not None and self.guard.has_rules else None
 
     def allow_query(self, actor_type: str) -> None:
-        """Raise AuthenticationError if the current caller may not query such actors."""
+        """Raise AuthenticationError if the current caller may not query actors of this type."""
         if self.guard is not None and self.guard.has_rules:
             self.guard._check_rules(actor_type)
 
     def recheck(self, call: ServerCall[Any, Any]) -> None:
-        """Raise AuthenticationError if the token or the certificate with which a long call began has ended since."""
+        """Raise AuthenticationError if a long call's token or certificate is no longer valid."""
         peer, now = call.peer, time.time()
         if self.guard is None or (peer.identity is not None and Role.NODE in peer.identity.roles):
             return  # a node calls for its clients, which it checks itself
@@ -138,7 +140,7 @@ class Protection:
             self.guard.check_sender(sender, message, self._partners)
 
     async def start(self) -> None:
-        """Obtain certificates, and pick up new ones from now on.
+        """Obtain and load the node's certificates, and start reloading them when their files change.
 
         Raises ConfigurationError if the current files cannot be used, and the errors of `Certificates.obtain`.
         """
@@ -214,9 +216,9 @@ class Protection:
             self._server.drop(has_expired)
 
     def _end_outdated(self, gone: frozenset[object]) -> None:
-        """Close connections whose peers have certificates from these CAs, which are no longer trusted.
+        """Close the connections of peers whose certificates come from the no longer trusted CAs in `gone`.
 
-        Their calls get time to finish: the peer may have a new certificate by now, and only the connection is old.
+        Open calls get time to finish: the peer may have a new certificate by now, and only the connection is old.
         """
         if self._server is not None and gone:
             self._server.drop(lambda peer: (peer.certificate or {}).get("issuer") in gone, self._patience)

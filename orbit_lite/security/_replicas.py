@@ -1,6 +1,7 @@
-"""The files for a cluster of identical replicas, which has no disk for a CA and no Raft to issue certificates.
+"""Creates the certificate files for a cluster of identical replicas.
 
-The CA stays in a folder on the operator's machine. All nodes share one certificate, which is valid for any node id.
+Such a cluster has no disk for a certificate authority (CA), and no Raft to issue certificates. So the CA stays in a
+folder on the operator's machine. All nodes share one certificate, which is valid for any node id.
 """
 
 from __future__ import annotations
@@ -25,16 +26,16 @@ _CLIENT_NAME: Final = re.compile(r"(?!(?i:authority|node|operator)$)\w[\w.@-]{0,
 
 
 def create_files(folder: Path, cluster_id: str | None, clients: Sequence[str], now: int) -> dict[Path, ClusterFile]:
-    """Write the cluster files into a folder, and return them. Those that it has already are renewed under its CA.
+    """Write the cluster files into a folder, and return them. Existing files are renewed by the folder's CA.
 
     Args:
-        cluster_id: None: that of the folder's files, or the default.
+        cluster_id: the cluster's id. None takes the id in the folder's files, or else the default.
         clients: names of clients to add.
         now: seconds since 1970.
 
     Raises:
         ConfigurationError: nothing was written.
-        IoError.
+        IoError: a file cannot be read or written.
     """
     authority = Authority.read(folder / _AUTHORITY)
     earlier = {path: ClusterFile.read(path) for path in sorted(folder.glob("*.pem")) if path.name != _AUTHORITY}

@@ -1,4 +1,4 @@
-"""The registrar's client session, which takes its entries through a change of leader."""
+"""A Raft client session for the registrar, so that its proposals survive a change of leader."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from orbit_lite.raft import RaftConsensus
 
 
 class SessionLog:
-    """A log that repeats a proposal whose answer was lost, and applies it once."""
+    """Proposes entries to Raft in a session: a proposal whose answer was lost is repeated, but applied only once."""
 
     def __init__(self, consensus: RaftConsensus) -> None:
         self.read = consensus.read
@@ -18,7 +18,7 @@ class SessionLog:
         self._numbers = count(1)
 
     async def propose(self, machine: str, data: bytes, *, timeout: float) -> bytes:
-        """See `RaftConsensus.propose`."""
+        """Propose an entry under the session's next number, and return the state machine's answer."""
         # No applied entry has the new number, so the session may begin again here if it was forgotten while idle.
         seq, since = next(self._numbers), self._consensus.applied_index
         return await self._consensus.propose(machine, data, client=self._name, seq=seq, since=since, timeout=timeout)

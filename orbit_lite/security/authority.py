@@ -25,16 +25,22 @@ __all__ = ["AUTHORITY_LIFE", "Authority", "check_hosts", "draw_serial"]
 #: Seconds. Ten years, like the CAs of most clusters; it can be rotated at any time.
 AUTHORITY_LIFE: Final = 3650 * 86_400
 
-#: Names, IPv4 and IPv6 addresses. `signing` tells them apart.
+#: Names, IPv4 and IPv6 addresses. `_signing` tells them apart.
 _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,251}[A-Za-z0-9])?|[0-9a-fA-F:.]{2,45}", re.ASCII)
 _MOST_HOSTS: Final = 8
-#: Begins the common name in the certificates of a restored cluster's nodes. Its founding follows.
+#: The prefix of the common name in the certificates of a restored cluster's nodes. The id of the restore follows.
 _RESTORED: Final = "orbit-lite restored "
 
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """A CA. expires: seconds since 1970. cross: the chain to its three predecessors, newest first, as PEM."""
+    """A certificate authority (CA), which signs the certificates of a cluster.
+
+    Attributes:
+        pair: the CA's key and certificate.
+        expires: when the CA expires, in seconds since 1970.
+        cross: the cross-signed certificates that lead to its last three predecessors, newest first, as PEM.
+    """
 
     pair: Pair
     expires: int
@@ -42,7 +48,13 @@ class Authority:
 
     @classmethod
     def found(cls, now: int, before: Authority | None = None, *, life: int = AUTHORITY_LIFE) -> Self:
-        """Create a new CA. before: the one that it replaces. Blocks; raises the errors of `sign`."""
+        """Create a new CA. Blocks, and raises the errors of `sign`.
+
+        Args:
+            now: seconds since 1970.
+            before: the CA to replace, which cross-signs the new CA.
+            life: the new CA's lifetime, in seconds.
+        """
         serial, expires = draw_serial(), now + life
         subject = Subject(name=f"orbit-lite authority {serial % 0xFFFFFFFF:08x}", serial=serial, expires=expires)
         pair = sign(subject, now)
@@ -53,7 +65,7 @@ class Authority:
 
     @property
     def digest(self) -> str:
-        """The digest of its certificate, as in a token."""
+        """The digest of the CA's certificate, as a join token contains it."""
         return fingerprint(self.pair.certificate)
 
     def issue(
@@ -69,11 +81,18 @@ class Authority:
         cluster_id: str = "",
         founding: str = "",
     ) -> ClusterFile:
-        """Generate a key and a certificate. Blocks; raises the errors of `sign`, and ParseError for an invalid host.
+        """Generate a key and a certificate for an identity, and return them as a cluster file.
 
-        hosts: names and addresses of a node, for clients that verify these instead of its identity. endpoints: URLs of
-        the cluster's nodes. roots: all trusted CAs, if there are several. cluster_id, founding: those of a restored
-        cluster, whose nodes accept only nodes of the same founding.
+        Blocks. Raises the errors of `sign`, ParseError for an invalid host, and ConfigurationError if the CA has
+        expired.
+
+        Args:
+            life: the certificate's lifetime in seconds. The certificate never outlasts the CA.
+            hosts: a node's names and addresses, for clients that verify these instead of its identity.
+            endpoints: the URLs of the cluster's nodes.
+            roots: all trusted CAs, if there are several.
+            cluster_id: the id of a restored cluster.
+            founding: the id of the restore. Nodes accept only nodes whose certificates name the same restore.
         """
         founding = founding if Role.NODE in identity.roles else ""
         check_hosts(hosts)
@@ -106,12 +125,12 @@ class Authority:
 
     @property
     def text(self) -> str:
-        """The text of its file."""
+        """The text of the CA's file, which includes its private key."""
         return "\n".join((f"expires: {self.expires}", self.pair.key, self.pair.certificate, *self.cross)) + "\n"
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read the text of its file. Raises ConfigurationError, which never quotes the text."""
+        """Parse the text of a CA's file. Raises ConfigurationError, which never quotes the text."""
         keys, certificates = blocks(text, "PRIVATE KEY"), blocks(text, "CERTIFICATE")
         written = re.match(r"expires: ([0-9]{1,12})\n", text, re.ASCII)
         if len(keys) != 1 or not certificates or written is None:
@@ -120,7 +139,7 @@ class Authority:
 
     @classmethod
     def read(cls, path: Path) -> Self | None:
-        """Read its file, or return None if there is none. Raises IoError, ConfigurationError."""
+        """Read a CA from a file. Return None if the file does not exist. Raises IoError, ConfigurationError."""
         if not path.exists():
             return None
         text = read_private(path)
@@ -130,7 +149,7 @@ class Authority:
             raise ConfigurationError(f"{path}: {error.message}") from None
 
     def write(self, path: Path) -> None:
-        """Write its file atomically, readable only by its owner. Raises IoError."""
+        """Write the CA to a file atomically, readable only by the file's owner. Raises IoError."""
         write_private(path, self.text)
 
 

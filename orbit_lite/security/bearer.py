@@ -1,4 +1,4 @@
-"""Clients that present a token instead of a certificate: `authorization: Bearer …` in a call's metadata.
+"""Authenticates clients that present a token instead of a certificate: `authorization: Bearer …` in the metadata.
 
 A file has a line for each client: its name, its roles, and its token. Lines that begin with `#` are comments.
 
@@ -32,7 +32,7 @@ _SHORTEST: Final = 20
 
 
 class TokenFile:
-    """The tokens in a file, for clients of a cluster. Raises ConfigurationError and IoError if it cannot be used."""
+    """Maps bearer tokens to identities, from a file. Raises ConfigurationError or IoError if the file is unusable."""
 
     def __init__(self, path: Path, cluster: str) -> None:
         self._path = path
@@ -41,7 +41,7 @@ class TokenFile:
         self._known = _parse(self._text, cluster, path)
 
     def __call__(self, token: str) -> Identity | None:
-        """Return a token's identity."""
+        """Return the identity that a token stands for, or None if the token is unknown."""
         return self._known.get(_digest(token))
 
     def refresh(self) -> None:

@@ -1,4 +1,4 @@
-"""What a certificate says, and the key that belongs to it."""
+"""The values that signing works with: the subject of a certificate, and a key with its certificate."""
 
 from __future__ import annotations
 
@@ -17,10 +17,15 @@ class Pair:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Subject:
-    """The subject of a certificate.
+    """The contents of a certificate that is to be signed.
 
-    name: human-readable. serial: a positive number of at most 159 bits. expires: seconds since 1970. uri: the identity,
-    or "" for a CA. hosts: names and addresses that clients may verify. serves: it may act as a server.
+    Attributes:
+        name: the human-readable common name.
+        serial: the serial number: positive, and of at most 159 bits.
+        expires: when the certificate expires, in seconds since 1970.
+        uri: the holder's identity, or "" for a CA.
+        hosts: names and addresses that clients may verify.
+        serves: whether the holder may act as a server.
     """
 
     name: str

@@ -36,7 +36,7 @@ __all__ = ["ClusterFile", "blocks", "check_pem", "header", "read_private", "writ
 
 #: The file in a voter's `data_dir` with the CA.
 AUTHORITY_FILE: Final = "authority.pem"
-#: The version of the file. Later ones say theirs in a line `format`, below `identity`.
+#: The version of the file's format. Later versions state their number in a line `format`, below `identity`.
 _FORMAT: Final = 1
 #: Larger than any key, certificates of two CAs and the endpoints of many nodes.
 _MOST_BYTES: Final = 256 * 1024
@@ -50,11 +50,18 @@ _UNREADABLE: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFile:
-    """The content of a cluster file.
+    """The content of a cluster file: an identity with its key and certificates, and the addresses of the nodes.
 
-    serial, issued, expires: the certificate's number and times, in seconds since 1970. endpoints: URLs of nodes. key:
-    PEM. chain: the certificate and its chain to an older CA. roots: the trusted CAs. renamed: the cluster's id, if a
-    restore has changed it; identities keep the first one. founding: the restore that a node's certificate names.
+    Attributes:
+        serial: the certificate's serial number.
+        issued: when the certificate was issued, in seconds since 1970.
+        expires: when the certificate expires, in seconds since 1970.
+        endpoints: the URLs of nodes.
+        key: the private key, as PEM.
+        chain: the certificate, and its chain to an older CA.
+        roots: the certificates of the trusted CAs.
+        renamed: the cluster's id, if a restore has changed it. Identities keep the first id.
+        founding: the id of the restore that a node's certificate names, or "".
     """
 
     identity: Identity
@@ -133,7 +140,7 @@ class ClusterFile:
 
 
 def header(text: str) -> dict[str, str]:
-    """Return the lines before the first PEM block, by their names."""
+    """Return the `name: value` lines before the first PEM block, as a dict."""
     lines = (line.partition(":") for line in text.partition("-----BEGIN")[0].splitlines())
     return {trim(name): trim(value) for name, colon, value in lines if colon}
 
@@ -144,7 +151,7 @@ def blocks(text: str, kind: str) -> list[str]:
 
 
 def check_pem(path: Path) -> None:
-    """Raise ConfigurationError if OpenSSL, which reads the file itself, would fail on how it was saved."""
+    """Raise ConfigurationError if a PEM file has an encoding, line ends or indentation that OpenSSL cannot read."""
     try:
         data = path.read_bytes() if path.is_file() else b""  # a pipe can be read only once
     except OSError:
@@ -172,14 +179,15 @@ def read_private(path: Path) -> str:
 
 
 def _is_exposed(about: os.stat_result) -> bool:
-    """Return whether others have access. The group may read another owner's file, as with Kubernetes secrets."""
+    """Return whether other users can access a file. A group may read another owner's file, as in Kubernetes secrets."""
     return mode_allows(about, 0o077 if about.st_uid == user_id() else 0o037)
 
 
 def write_private(path: Path, text: str, *, follows: bool = False) -> None:
-    """Atomically replace a file that holds a key. follows: see `replacing`; for a path that an operator has just named.
+    """Atomically replace a file that holds a key. Raises IoError.
 
-    Raises IoError.
+    Args:
+        follows: whether to follow a symbolic link; see `replacing`. Use it for a path that an operator has just named.
     """
     with as_io_error(path):
         make_directory(path.absolute().parent)

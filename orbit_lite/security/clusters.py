@@ -34,9 +34,9 @@ _TLS_RECORDS: Final = b"\x15", b"\x16"
 
 
 def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
-    """Return a cluster file and its credentials. Raises ConfigurationError, IoError.
+    """Read a cluster file, and return its content and its credentials. Raises ConfigurationError, IoError.
 
-    The first is None for plain PEM from another CA: a key, its certificate, and the CA's certificate.
+    The content is None if the file is plain PEM from another CA: a key, its certificate, and the CA's certificate.
     """
     files, text = CredentialFiles(certificate=path, key=path, roots=path), read_private(path)
     if "PRIVATE KEY-----" in text and "identity" not in header(text):
@@ -49,9 +49,12 @@ def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
 
 
 def remember(path: Path, url: str = "") -> None:
-    """Note where a cluster file is. url: the URL of the node that it belongs to, which the file may not name yet.
+    """Save a bookmark to a cluster file, so that the command line finds the file.
 
-    Failures are logged: the command line then needs --cluster-file.
+    A failure is only logged. The command line then needs --cluster-file.
+
+    Args:
+        url: the URL of the node that the file belongs to. The file may not name this URL yet.
     """
     text = str(path.absolute())
     try:
@@ -93,7 +96,10 @@ def find(url: str) -> Path | None:
 
 
 def nearby(url: str) -> tuple[Path | None, tuple[str, ...]]:
-    """Return the cluster file for a node of this machine, if it needs one, and the nodes of its cluster known here."""
+    """Return the cluster file for the local node at `url`, and the known URLs of the nodes of the same cluster.
+
+    Without a cluster file for the node, return None and only `url`.
+    """
     path, files = find(url), dict(known())
     if path is None or path not in files:
         return None, (url,)
@@ -102,7 +108,7 @@ def nearby(url: str) -> tuple[Path | None, tuple[str, ...]]:
 
 
 def _answers_in_plain_text(url: str) -> bool:
-    """Return whether the server at a local address shows that it has no TLS. One that is slow or hangs up does not."""
+    """Return whether a local server answers a TLS hello without TLS. False if the server is slow or hangs up."""
     endpoint, hello = Endpoint.parse(url), ssl.MemoryBIO()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False

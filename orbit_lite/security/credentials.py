@@ -44,10 +44,12 @@ _INVALID_PURPOSE: Final = 26
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CredentialFiles:
-    """PEM files, which may all be the same file.
+    """The paths of the PEM files for TLS, which may all be the same file.
 
-    certificate: includes the chain to the CA. key: the certificate's key, without a password. roots: the trusted CAs. A
-    client that presents a token has only `roots`.
+    Attributes:
+        roots: the trusted CAs. A client that presents a token has only this file.
+        certificate: the certificate, with its chain to the CA.
+        key: the certificate's key, without a password.
     """
 
     roots: Path
@@ -66,7 +68,7 @@ class CredentialFiles:
 
 @dataclass(frozen=True, slots=True)
 class _Loaded:
-    """One state of the files."""
+    """The TLS contexts and certificate details from one version of the credential files."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
@@ -154,10 +156,13 @@ class ClusterCredentials:
         return frozenset(about["subject"] for about in self._now().client.get_ca_certs())
 
     def problem(self, now: float) -> str:
-        """Return a warning if the certificate expires soon, else "". now: seconds since 1970.
+        """Return a warning if the certificate expires soon, else "".
 
-        Certificates are renewed when a fifth of their life is left, at the latest. A warning means that this did not
-        happen.
+        A certificate is renewed at the latest when a fifth of its lifetime is left. A warning means that the renewal
+        did not happen.
+
+        Args:
+            now: seconds since 1970.
         """
         loaded = self._now()
         left = loaded.expires - now
@@ -222,7 +227,7 @@ class ClusterCredentials:
         return identity
 
     def _listed(self, certificate: Mapping[str, Any]) -> Identity | None:
-        """Return the identity that the table gives to a certificate from another CA; else a client's."""
+        """Return the identity that `identities` lists for a certificate from another CA, or else a client identity."""
         if self._is_of_cluster or self._cluster is None:
             return None
         names = [name for _, name in certificate.get("subjectAltName", ())]
@@ -298,7 +303,7 @@ def expiry(certificate: Mapping[str, Any]) -> float:
 
 
 def _founding_in(certificate: Mapping[str, Any]) -> str:
-    """Return the restore that a node's certificate names, or ""."""
+    """Return the id of the restore that a node's certificate names, or "" if it names none."""
     names = (value for part in certificate.get("subject", ()) for key, value in part if key == "commonName")
     return next((name.removeprefix(_RESTORED) for name in names if name.startswith(_RESTORED)), "")
 
@@ -358,7 +363,10 @@ def _no_password() -> str:
 
 
 def _try_both_sides(files: CredentialFiles, server: ssl.SSLContext) -> tuple[dict[str, Any], str]:
-    """Return the certificate, and why a client cannot present it, or "". Raises SSLError if neither side can."""
+    """Test the certificate in a handshake as a client's, and if that fails, as a server's.
+
+    Return the certificate, and the reason why a client cannot present it, or "". Raises SSLError if both tests fail.
+    """
     try:
         return _try_as_client(files, server), ""
     except ssl.SSLCertVerificationError as for_clients:

@@ -27,13 +27,13 @@ __all__ = ["EnrolmentClient", "EnrolmentService", "join"]
 
 _log = logging.getLogger("orbit_lite.security")
 
-#: Seconds to connect, and for a request: it waits for an entry in the log, and for two programs.
+#: Seconds to connect, and seconds for a request, which waits for a log entry and for the signing programs.
 _PATIENCE: Final = 5.0
 _REQUEST: Final = 20.0
 
 
 class EnrolmentService(lite.EnrolmentBase):
-    """The registrar over gRPC. `permissions` defines who may call each method."""
+    """Serves a node's `Registrar`, which issues certificates, over gRPC. `permissions` says who may call what."""
 
     def __init__(self, registrar: Registrar, record: SecurityRecord) -> None:
         self._registrar = registrar
@@ -113,7 +113,11 @@ def _caller() -> tuple[Identity, Mapping[str, Any]]:
 
 
 class EnrolmentClient:
-    """Asks one node. channel: see `lite.EnrolmentStub`."""
+    """A client of one node's Enrolment service, which issues and revokes certificates.
+
+    Args:
+        channel: a channel to the node, as `lite.EnrolmentStub` takes it.
+    """
 
     def __init__(self, channel: Any) -> None:
         self._stub = lite.EnrolmentStub(channel)
@@ -124,16 +128,16 @@ class EnrolmentClient:
         return tuple(root for text in answer.authorities for root in blocks(text, "CERTIFICATE"))
 
     async def enrol(self, token: JoinToken, name: str, hosts: Sequence[str]) -> ClusterFile | tuple[str, ...]:
-        """Return credentials, or the URLs of nodes that may be able to sign."""
+        """Exchange a join token for credentials. If the node cannot sign, return the URLs of other nodes to ask."""
         request = lite.EnrolRequest(secret=token.secret, name=name, hosts=list(hosts))
         return _read(await self._stub.enrol(request, timeout=_REQUEST))
 
     async def renew(self, hosts: Sequence[str] = ()) -> ClusterFile | tuple[str, ...]:
-        """Return new credentials for the identity of this client, or URLs as in `enrol`."""
+        """Return new credentials for this client's identity, or the URLs of other nodes if this node cannot sign."""
         return _read(await self._stub.renew(lite.RenewRequest(hosts=list(hosts)), timeout=_REQUEST))
 
     async def issue(self, name: str, roles: frozenset[Role]) -> ClusterFile | tuple[str, ...]:
-        """Return credentials for another identity, or URLs as in `enrol`."""
+        """Return credentials for another identity, or the URLs of other nodes if this node cannot sign."""
         return _read(await self._stub.issue(lite.IssueRequest(name, _written(roles)), timeout=_REQUEST))
 
     async def fetch_authority(self, digest: str) -> Authority | None:
@@ -168,10 +172,17 @@ def _read(answer: lite.Credentials) -> ClusterFile | tuple[str, ...]:
 
 
 async def join(token: JoinToken, contacts: Sequence[str], name: str, hosts: Sequence[str] = ()) -> ClusterFile:
-    """Return credentials from a cluster that this machine knows only by a token.
+    """Obtain credentials from a cluster that this machine knows only by a join token.
 
-    contacts: URLs of nodes; one running node is enough. name: the node's or client's name. hosts: the node's addresses.
-    Raises AuthenticationError if another cluster answers or the invitation is invalid, ConnectError, OrbitError.
+    Args:
+        contacts: the URLs of nodes. One running node is enough.
+        name: the name of the joining node or client.
+        hosts: the joining node's addresses.
+
+    Raises:
+        AuthenticationError: another cluster answers, or the invitation is invalid.
+        ConnectError: no node that can sign was reached.
+        OrbitError: the node refused for another reason.
     """
     waiting, asked, problem = list(contacts), set[str](), ""
     while waiting:
@@ -203,7 +214,11 @@ async def _join_at(contact: str, token: JoinToken, name: str, hosts: Sequence[st
 
 
 def _channel(url: str, root: str | None) -> Channel:
-    """Return a channel to a node. root: the only trusted CA; None: trust anybody, and send no secrets."""
+    """Return a TLS channel to a node.
+
+    Args:
+        root: the certificate of the only trusted CA. None trusts any server, so send no secrets on such a channel.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     restrict_to_http2(context)
     context.check_hostname = False  # only nodes of the cluster have certificates that are valid for servers

@@ -36,16 +36,19 @@ _parse = lru_cache(1_000)(Identity.parse)
 
 
 def _call_of_client() -> CallContext | None:
-    """Return the current call if the rules for actors apply to it."""
+    """Return the current call, or None if there is no call or a node made it. Rules for actors skip nodes."""
     call = current_call()
     return None if call is None or (call.peer.identity is not None and Role.NODE in call.peer.identity.roles) else call
 
 
 class Guard:
-    """The guard of a Server.
+    """Authenticates the caller of each call to a `Server`, and checks that the caller may make the call.
 
-    cluster: the name of the cluster. authenticate: checks tokens. rules: the rules for actors. methods: as in
-    `permissions`.
+    Args:
+        cluster: the name of the cluster.
+        authenticate: checks bearer tokens.
+        rules: the rules for who may call which actors.
+        methods: the roles that may call each gRPC method, as in `permissions.METHODS`.
     """
 
     def __init__(
@@ -91,7 +94,7 @@ class Guard:
         return found
 
     def _shown(self, call: ServerCall[Any, Any]) -> Identity:
-        """Return the identity of the call's token."""
+        """Return the identity of the call's bearer token. Raises AuthenticationError without a valid token."""
         value = call.metadata.get("authorization")
         if self._authenticate is None or not isinstance(value, str) or value[: len(_BEARER)].lower() != _BEARER:
             if call.peer.certificate is None:
@@ -118,17 +121,21 @@ class Guard:
         return identity
 
     def check_actor(self, actor: str, method: str) -> str | None:
-        """Check that the current caller may call this method of such an actor; see `AllowCall`.
+        """Raise AuthenticationError unless the current caller may call this method of this actor type.
 
-        A node always may: it has applied the rules to its clients, and what an actor calls is the actor's decision.
+        A node always may: it has applied the rules to its clients, and an actor decides for itself what it calls. See
+        `AllowCall`.
+
+        Returns:
+            The caller's name, if the caller may reach only the workflow runs that it has launched. Otherwise None.
         """
-        workflow = method.partition("$")[0] or method  # the calls about a workflow's runs count as it
+        workflow = method.partition("$")[0] or method  # a call about a run counts as a call of its workflow
         if (caller := self._check_rules(actor, workflow)) is None or workflow == method:
             return None
         return None if self._rules._allow_all_runs(actor, workflow, caller) else caller.name
 
     def _check_rules(self, actor: str, method: str | None = None) -> Identity | None:
-        """Check a call of a method, or without one a query. Return the caller, unless that is a node."""
+        """Apply the rules to a call of `method`, or to a query if it is None. Return the caller; None for a node."""
         if (call := _call_of_client()) is None:
             return None
         if isinstance(caller := call.identity, Identity) and (
@@ -141,13 +148,13 @@ class Guard:
         raise self._forbidden("actor", name, f"{name} may not call {quote(method)} of {quote(actor)}")
 
     def _client(self) -> tuple[str, str]:
-        """Return the current client's name and `Rules._rights`. Both are empty for a node."""
+        """Return the current client's name, and a key for its permissions (`Rules._rights`). Both are "" for a node."""
         if (call := _call_of_client()) is None or (caller := call.identity) is None:
             return "", ""
         return caller.name, self._rights(caller) if isinstance(caller, Identity) else "none" if self._rules else ""
 
     def _conceal(self, error: BaseException) -> None:
-        """Take the holder of a unique value out of an error, unless the current caller could find it by a query."""
+        """Remove from an error which actor holds a unique value, unless the caller may query that actor's type."""
         if isinstance(error, OrbitError) and (call := _call_of_client()) and isinstance(call.identity, Identity):
             may_query = partial(self._rules._allow_query, caller=call.identity)
             error.message = without_holder(error.message, may_query)
@@ -211,6 +218,6 @@ class Guard:
         _log.warning("%s", text)
 
     def samples(self) -> Iterator[Sample]:
-        """Yield how many calls were refused, by what the caller lacked."""
+        """Yield the metrics of refused calls, by what the caller lacked: an identity, a role, or an actor rule."""
         for reason in ("identity", "role", "actor"):
             yield Sample("orbit_security_denials_total", self._denials[reason], {"missing": reason})

@@ -87,7 +87,7 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
 
 
 class _Missing(frozenset[Any]):
-    """A list that a rule leaves out. Unlike an empty one, it matches everything."""
+    """The value of a list that a rule leaves out. It matches everything, whereas an empty list matches nothing."""
 
 
 _MISSING: Final = _Missing()
@@ -99,11 +99,15 @@ def _matches(listed: frozenset[Any], values: Iterable[object]) -> bool:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Rule:
-    """Lets some callers call some methods of an actor type, or query it.
+    """Lets some callers call some methods of an actor type, or query it. An empty set matches nothing.
 
-    actor: the type. methods: by default all, or none with `find`. names, roles: of the callers; by default any. An
-    empty set matches nothing. find: they may read the saved states of all its actors by queries. own_runs: they may
-    follow and change only the runs that they have launched.
+    Attributes:
+        actor: the actor type.
+        methods: the methods that may be called. The default is all methods, or no method if `find` is set.
+        names: the names of the callers. The default is any name.
+        roles: the roles of the callers. The default is any role.
+        find: whether the callers may query the saved states of all actors of the type.
+        own_runs: whether the callers may follow and change only the workflow runs that they have launched.
     """
 
     actor: str
@@ -133,32 +137,32 @@ class Rules:
         return bool(self._by_actor)
 
     def allow(self, actor: str, method: str, caller: Identity) -> bool:
-        """Return whether the caller may call this method of such an actor."""
+        """Return whether the caller may call this method of the actor type `actor`."""
         rules = self._by_actor.get(actor)
         return rules is None or any(rule.covers(method, caller) for rule in rules)
 
     def _allow_all_runs(self, actor: str, method: str, caller: Identity) -> bool:
-        """Like `allow`, but also for the runs that others have launched."""
+        """Return whether the caller may call this method, even for workflow runs that other callers have launched."""
         rules = self._by_actor.get(actor)
         return rules is None or any(not rule.own_runs and rule.covers(method, caller) for rule in rules)
 
     def _rights(self, caller: Identity) -> str:
-        """Return a text that is the same for all who may make the same calls; empty if they may make all."""
+        """Return a key that is equal for callers with the same permissions; "" if the caller may call everything."""
         denied = [
             (actor, method, self.allow(actor, method, caller))
             for actor, rules in self._by_actor.items()
-            for method in {""}.union(*(rule.methods for rule in rules))  # "": those that no rule lists
+            for method in {""}.union(*(rule.methods for rule in rules))  # "" stands for unlisted methods
             if not self._allow_all_runs(actor, method, caller)
         ]
         has_own_runs = any(is_allowed for _, _, is_allowed in denied)
         return ascii((sorted(denied), has_own_runs and caller.name)) if denied else ""
 
     def _subjects(self) -> list[str]:
-        """Return all that the rules name, as `Type` and `Type:method`."""
+        """Return the actor types and methods that the rules name, as `Type` and `Type:method`."""
         methods = (f"{one.actor}:{name}" for rules in self._by_actor.values() for one in rules for name in one.methods)
         return sorted({*self._by_actor, *methods})
 
     def _allow_query(self, actor: str, caller: Identity) -> bool:
-        """Return whether the caller may query such actors. Operators may see every state anyway."""
+        """Return whether the caller may query this actor type. Operators always may, since they can see every state."""
         rules = self._by_actor.get(actor)
         return rules is None or Role.OPERATOR in caller.roles or any(one.find and one._names(caller) for one in rules)

@@ -51,14 +51,19 @@ INVITED: Final = {
 _MOST_AUTHORITIES: Final = 4
 _MOST_INVITATIONS: Final = 1_000
 _MOST_CERTIFICATES: Final = 50_000
-#: Per identity, so that one cannot exhaust the total by renewing.
+#: The most certificates of one identity, so that its renewals cannot exhaust the total.
 _MOST_OF_ONE: Final = 100
 _FORMAT: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
 class Trust:
-    """Trust a certificate authority, which signs from now on. root: its certificate, as PEM."""
+    """A log entry that adds a trusted certificate authority (CA), which signs from now on.
+
+    Attributes:
+        root: the CA's certificate, as PEM.
+        expires: when the CA expires, in seconds since 1970.
+    """
 
     root: str
     expires: int
@@ -66,14 +71,25 @@ class Trust:
 
 @dataclass(frozen=True, slots=True)
 class Withdraw:
-    """Stop trusting a CA. digest: its certificate's digest."""
+    """A log entry that ends the trust in a CA.
+
+    Attributes:
+        digest: the digest of the CA's certificate.
+    """
 
     digest: str
 
 
 @dataclass(frozen=True, slots=True)
 class Invite:
-    """Admit anyone who knows a secret. proof: see `JoinToken.proof`. roles: as in an identity. once: single use."""
+    """A log entry that creates an invitation: anyone who knows its secret may join the cluster.
+
+    Attributes:
+        proof: the hash of the secret; see `JoinToken.proof`.
+        roles: the roles that the invitation grants, such as `voter+node`.
+        expires: when the invitation expires, in seconds since 1970.
+        once: whether the invitation can be used only once.
+    """
 
     proof: str
     roles: str
@@ -83,9 +99,14 @@ class Invite:
 
 @dataclass(frozen=True, slots=True)
 class Enrol:
-    """Give an identity to somebody who knows a secret. The certificate is signed after this.
+    """A log entry that uses an invitation to grant an identity. The certificate is signed after the entry commits.
 
-    serial, expires: the certificate's serial number and expiry. name: the requested name. now: see above.
+    Attributes:
+        proof: the hash of the invitation's secret.
+        name: the requested name.
+        serial: the certificate's serial number.
+        expires: when the certificate expires, in seconds since 1970.
+        now: the time on the proposing node, in seconds since 1970.
     """
 
     proof: str
@@ -98,8 +119,12 @@ class Enrol:
 
 @dataclass(frozen=True, slots=True)
 class Issue:
-    """Record a certificate before it is signed. uri: the identity. by: serial of the certificate that asks for it, or
-    "" for the node that founds the cluster."""
+    """A log entry that records a certificate before it is signed.
+
+    Attributes:
+        uri: the identity in the certificate.
+        by: the serial number of the requester's certificate, or "" for the node that founds the cluster.
+    """
 
     uri: str
     serial: str
@@ -110,7 +135,7 @@ class Issue:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """Revoke all certificates of a name, or the invitation with a proof."""
+    """A log entry that revokes all certificates of `name`, or the invitation whose secret has the hash `name`."""
 
     name: str
     now: int
@@ -118,12 +143,19 @@ class Revoke:
 
 @dataclass(frozen=True, slots=True)
 class _Refound:
-    """The cluster was restored: end the invitations and the nodes' certificates. Others may be missing from the log."""
+    """A log entry that follows a restore. It cancels all invitations, and revokes the certificates of all nodes.
+
+    Certificates that were issued after the backup may be missing from the log.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class _Bar:
-    """Revoke a certificate that the old cluster revoked after the backup. authority: the digest of its CA."""
+    """A log entry that revokes a certificate after a restore, because the old cluster revoked it after the backup.
+
+    Attributes:
+        authority: the digest of the CA that signed the certificate.
+    """
 
     serial: str
     uri: str
@@ -133,7 +165,7 @@ class _Bar:
 
 @dataclass(frozen=True, slots=True)
 class _BarName:
-    """Revoke the certificates of a name that are missing from the log."""
+    """A log entry that revokes the certificates of a name that a restored log has no record of."""
 
     name: str
 
@@ -158,7 +190,12 @@ def decode(data: bytes) -> Entry:
 
 @dataclass(frozen=True, slots=True)
 class Issued:
-    """A certificate that has not expired. authority: digest of the CA that signed it."""
+    """The record of a certificate that has not expired.
+
+    Attributes:
+        uri: the identity in the certificate.
+        authority: the digest of the CA that signed the certificate.
+    """
 
     uri: str
     expires: int
@@ -167,9 +204,10 @@ class Issued:
 
 
 class SecurityRecord:
-    """The StateMachine of a cluster's certificates.
+    """The replicated state machine of a cluster's CAs, invitations and certificates.
 
-    `apply` returns "" or the identity that an `Enrol` was granted, and raises nothing: a refusal is `!` and the reason.
+    `apply` raises nothing. It returns the identity that an `Enrol` was granted, the count of a `Revoke`, or else "".
+    For a refused entry it returns `!` and the reason.
     """
 
     def __init__(self) -> None:
@@ -208,7 +246,7 @@ class SecurityRecord:
         return next(reversed(self._authorities), "")
 
     def is_revoked(self, serial: str) -> bool:
-        """Return whether a certificate is revoked. serial: as `getpeercert` returns it."""
+        """Return whether the certificate with this serial number, as `getpeercert` returns it, is revoked."""
         known = self._issued.get(serial.lower().lstrip("0"))
         return known is not None and known.is_revoked
 
@@ -228,12 +266,16 @@ class SecurityRecord:
         return any(one.uri == uri and not one.is_revoked for one in self._issued.values())
 
     def is_taken(self, name: str, now: float) -> bool:
-        """Return whether a valid certificate has this name. now: seconds since 1970."""
+        """Return whether a certificate with this name is valid at the time `now`, in seconds since 1970."""
         valid = (one for one in self._issued.values() if one.expires > now and not one.is_revoked)
         return any(one.authority in self._authorities and Identity.parse(one.uri).name == name for one in valid)
 
     def late_nodes(self, now: float) -> list[str]:
-        """Return the names of the nodes whose certificates are all from older CAs. now: seconds since 1970."""
+        """Return the names of the nodes that have valid certificates, but none from the newest CA.
+
+        Args:
+            now: seconds since 1970.
+        """
         by_name: dict[str, set[str]] = {}
         for one in self._issued.values():
             identity = Identity.parse(one.uri)

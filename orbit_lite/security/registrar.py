@@ -54,7 +54,18 @@ _STEP: Final = 10.0
 
 
 class Registrar:
-    """The registrar on one node. authority: the cluster's CA, if the node has it."""
+    """Issues and revokes certificates and invitations on one node. Call `open` before using it.
+
+    Args:
+        authority_file: the file with the key and certificate of the cluster's CA.
+        cluster_file: this node's cluster file.
+        life: the lifetime of new certificates, in seconds.
+        endpoints: returns the URLs of the nodes.
+        is_member: returns whether a node is a member now. Another machine cannot take a member's name.
+
+    Attributes:
+        authority: the cluster's CA, if this node has it.
+    """
 
     def __init__(
         self,
@@ -68,14 +79,10 @@ class Registrar:
         endpoints: Callable[[], Sequence[str]],
         is_member: Callable[[NodeId], bool],
     ) -> None:
-        """cluster_file: this node's file. life: seconds that certificates are valid. endpoints: URLs of the nodes.
-
-        is_member: whether a node is a member now; another machine cannot have its name. Call `open` next.
-        """
         self._log = log
         self._record = record
         self._cluster = self._cluster_id = cluster  # its name in certificates, which a restore keeps, and its id
-        self._restore = ""  # the founding that the certificates of nodes name
+        self._restore = ""  # the id of the restore that the certificates of nodes name
         self._unsettled: Origin | None = None
         self._file = authority_file
         self._cluster_file = cluster_file
@@ -127,7 +134,10 @@ class Registrar:
             await self._propose(Issue(file.identity.uri, f"{file.serial:x}", file.expires, "", _now()))
 
     async def _settle(self, authority: Authority, origin: Origin) -> None:
-        """Make a restored log trust exactly the CAs in this node's file. Any attempt completes an interrupted one."""
+        """After a restore, make the log trust exactly the CAs in this node's cluster file.
+
+        A later call completes an interrupted call.
+        """
         await self._log.read(_STEP)
         file, record = await asyncio.to_thread(ClusterFile.read, self._cluster_file), self._record
         wanted = set(map(fingerprint, file.roots))
@@ -147,9 +157,12 @@ class Registrar:
         self._unsettled = None
 
     async def enrol(self, secret: str, name: str, hosts: Sequence[str]) -> ClusterFile | None:
-        """Issue credentials to a machine that has the secret of an invitation. None: this node cannot sign.
+        """Issue credentials to a machine that has the secret of an invitation. Return None if this node cannot sign.
 
-        Raises AuthenticationError for a wrong secret, OverloadedError, ConfigurationError for a name that is taken.
+        Raises:
+            AuthenticationError: the secret is wrong.
+            OverloadedError: too many unknown secrets are being looked up.
+            ConfigurationError: the name is taken.
         """
         check_hosts(hosts)
         proof = JoinToken("", secret).proof
@@ -195,9 +208,13 @@ class Registrar:
         return await self._sign(Identity.parse(uri), serial, hosts)
 
     async def issue(self, identity: Identity, *, by: str, hosts: Sequence[str] = ()) -> ClusterFile | None:
-        """Issue credentials for an identity. None: this node cannot sign.
+        """Issue credentials for an identity. Return None if this node cannot sign.
 
-        by: serial number of the requester's certificate. Raises AuthenticationError if that is revoked.
+        Args:
+            by: the serial number of the requester's certificate.
+
+        Raises:
+            AuthenticationError: the requester's certificate is revoked.
         """
         await self.found()
         if not self.can_sign:
@@ -230,7 +247,12 @@ class Registrar:
     # ------------------------------------------------------------ for operators
 
     async def invite(self, roles: frozenset[Role], seconds: float, *, once: bool) -> JoinToken:
-        """Return a token that lets others join. seconds: its lifetime. once: for one machine only."""
+        """Create an invitation, and return the token with which other machines join.
+
+        Args:
+            seconds: the token's lifetime.
+            once: whether only one machine may use the token.
+        """
         await self.found()
         if not self._record.newest:
             raise FailedPrecondition("this cluster has no certificate authority")
@@ -252,10 +274,10 @@ class Registrar:
     # ------------------------------------------------------------ the authority
 
     async def rotate(self, *, finish: bool) -> str:
-        """Rotate the CA. Return the digest of the one that signs now.
+        """Replace the CA with a new CA, and return the digest of the CA that signs now.
 
-        Both are trusted until this is called with `finish`. Raises FailedPrecondition if that would lock out a member,
-        or if this node does not have the current CA.
+        The old CA stays trusted until this method is called with `finish`. Raises FailedPrecondition if finishing would
+        lock out a member, or if this node does not have the current CA.
         """
         await self.found()
         if finish:

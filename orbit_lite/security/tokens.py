@@ -27,7 +27,12 @@ _FORM = re.compile(r"ORB1-([a-z2-7]{52})-([a-z2-7]{26})", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """What a machine needs to join. digest, secret: as in the text. Only `text` shows the secret."""
+    """The token with which a machine joins a cluster. Only `text` shows the secret.
+
+    Attributes:
+        digest: the digest of the CA's certificate, by which the machine recognises the cluster.
+        secret: the invitation's secret, by which the cluster admits the machine.
+    """
 
     digest: str
     secret: str = field(repr=False)

@@ -1,6 +1,6 @@
 """Keeps the certificate of a node valid, and its copy of the cluster's CA complete.
 
-A certificate is renewed at a random moment between 50 and 80 % of its life. So the nodes of a cluster do not all renew
+A certificate is renewed at a random moment between 50 and 80 % of its lifetime. So a cluster's nodes do not all renew
 at once, and there is time left if nobody can sign. It is renewed soon after the CA is rotated, and when the node has
 moved to an address that the certificate does not name.
 """
@@ -46,7 +46,11 @@ _POLL: Final = 1.0
 
 
 def renewal_time(file: ClusterFile, draw: float) -> float:
-    """Return when to renew a certificate, in seconds since 1970. draw: a random number from 0 to 1."""
+    """Return when to renew a certificate, in seconds since 1970.
+
+    Args:
+        draw: a random number from 0 to 1, which spreads the renewals of different nodes.
+    """
     return file.issued + (file.expires - file.issued) * (_EARLIEST + (_LATEST - _EARLIEST) * draw)
 
 
@@ -55,7 +59,14 @@ def _canonical(host: str) -> str:
 
 
 class Upkeep:
-    """The upkeep of one node. It runs from `start` to `close`."""
+    """Renews one node's certificate and updates its cluster file in the background, from `start` to `close`.
+
+    Args:
+        path: the node's cluster file.
+        hosts: the node's names and addresses.
+        leads: returns whether this node is responsible for rotating an old CA.
+        changed: is called in a thread after each change of the file.
+    """
 
     def __init__(
         self,
@@ -68,8 +79,6 @@ class Upkeep:
         leads: Callable[[], bool],
         changed: Callable[[], object],
     ) -> None:
-        """path: the node's cluster file. hosts: the node's names and addresses. leads: whether this node is the one
-        that rotates an old CA. changed: called in a thread after each change of the file."""
         self._path = path
         self._record = record
         self._registrar = registrar
@@ -114,7 +123,10 @@ class Upkeep:
             seconds -= _POLL
 
     async def look(self, now: float) -> float:
-        """Do what is due. Return the seconds until the next check. Raises OrbitError."""
+        """Renew the certificate, fetch or rotate the CA, and update the cluster file, as far as these are due.
+
+        Return the seconds until the next check. Raises OrbitError.
+        """
         file = await asyncio.to_thread(ClusterFile.read, self._path)
         await self._registrar.found()
         if not self._record.newest:  # the node has not caught up yet; it is notified when it has
@@ -138,7 +150,7 @@ class Upkeep:
         return max(1.0, min(_INTERVAL, due - now))
 
     def _has_moved(self) -> bool:
-        """Return whether the certificate lacks a name of the node that a new one would have."""
+        """Return whether the node has a host name or address that its certificate lacks."""
         try:
             check_hosts(self._hosts)
             return not {*map(_canonical, self._hosts)} <= {*map(_canonical, _hosts_in(self._path))}
@@ -146,7 +158,7 @@ class Upkeep:
             return False
 
     async def _keep(self, file: ClusterFile, **news: tuple[str, ...]) -> None:
-        """Write the node's file if anything is new."""
+        """Replace the fields `news` in the node's cluster file, and write the file if its text changes."""
         current = replace(file, **news)  # type: ignore[arg-type]  # names of its fields
         if current.text != await asyncio.to_thread(read_private, self._path):
             await asyncio.to_thread(current.write, self._path)
@@ -165,7 +177,7 @@ class Upkeep:
         return await self._ask_others(ask, "sign certificates")
 
     async def _ask_others(self, ask: Callable[[EnrolmentClient], Awaitable[_Answer | None]], what: str) -> _Answer:
-        """Return the first answer. Raises ConnectError if no other node has one."""
+        """Call `ask` for one node after another, and return the first answer that is not None. Raises ConnectError."""
         problem = ""
         for url in self._registrar.others:
             try:

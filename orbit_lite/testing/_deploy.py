@@ -1,4 +1,4 @@
-"""What a node of a test hosts after a deploy."""
+"""Computes which actor classes a test node hosts after a simulated deploy."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ def deployed(
 ) -> ActorRegistry:
     """Return a registry in which these classes replace those of the same types. Raises ConfigurationError.
 
-    Each gets those constructor arguments of the old class that it takes. For open runs, any class makes it a deploy.
+    Each new class gets the old class's constructor arguments, as far as it accepts them. If any class is passed,
+    open workflow runs see a new version of the program.
 
     Args:
         without: the names of old types to leave out.
-        has_new_setup: it is a deploy even without a class.
+        has_new_setup: open runs see a new version of the program even if no class is passed.
     """
     after = ActorRegistry()
     types = {hosted.name: hosted for hosted in map(before.get, before.types) if hosted is not None}
@@ -38,7 +39,7 @@ def deployed(
 
 
 def taken_by(cls: type, arguments: Mapping[str, Any]) -> dict[str, Any]:
-    """Return those constructor arguments of an old class that a new one takes."""
+    """Return the subset of `arguments` that the constructor of `cls` accepts."""
     parameters = inspect.signature(cls).parameters
     takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values())
     return {name: value for name, value in arguments.items() if takes_all or name in parameters}

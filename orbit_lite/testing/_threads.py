@@ -1,4 +1,4 @@
-"""The threads of a test: whether virtual time must wait for them, and how their blocking calls reach the nodes."""
+"""Lets tests in virtual time use real threads: detects busy threads, and routes their blocking calls to the nodes."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ _LONGEST_WORK: Final = 10.0
 
 
 class NewThreads:
-    """The threads that start after this object is made. Daemons do not count, except the workers of AnyIO."""
+    """Watches the threads that start after this object is created. It ignores daemons, except AnyIO's workers."""
 
     def __init__(self) -> None:
         self._ignored = set(threading.enumerate())
         self._working_since: dict[threading.Thread, float] = {}
 
     def do_work(self) -> bool:
-        """Return whether any of them runs, or will go on by itself."""
+        """Return whether any watched thread is running, or will continue without being woken."""
         new = (one for one in threading.enumerate() if one not in self._ignored)
         if not (threads := [one for one in new if not one.daemon or _is_anyios(one)]):
             return False
@@ -44,7 +44,7 @@ class NewThreads:
 
 
 def _is_anyios(thread: threading.Thread) -> bool:
-    """Return whether it is a thread on which Starlette and FastAPI run `def` endpoints."""
+    """Return whether the thread is an AnyIO worker, on which Starlette and FastAPI run `def` endpoints."""
     return type(thread).__module__.startswith("anyio.")
 
 
@@ -73,18 +73,18 @@ def _waits(frame: FrameType, frames: Iterable[FrameType]) -> bool:
 
 
 class OnLoop(LoopThread):
-    """Runs a BlockingClient's calls in the loop that `find` returns, and on a thread of its own while there is none."""
+    """Runs a BlockingClient's calls in the event loop that `find` returns, or in a private loop if it returns None."""
 
     def __init__(self, find: Callable[[], asyncio.AbstractEventLoop | None]) -> None:
         super().__init__(nullcontext(), "client", "memory", "await the calls of the fixture itself")
         self._find = find
 
     def ready(self) -> asyncio.AbstractEventLoop:
-        """See `LoopThread`."""
+        """Return the event loop for the next call: the test's loop if there is one, or else the private loop."""
         refuse_coroutines(self._instead)
         return super().ready() if self.is_closed or (loop := self._find()) is None else loop
 
     def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
-        """See `LoopThread`."""
+        """Run the coroutine `begin()` in the loop that `ready` returns, and return a future for its result."""
         loop = self.ready()
         return asyncio.run_coroutine_threadsafe(begin(), loop)

@@ -58,7 +58,11 @@ def on_tick(when: float) -> float:
 
 
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
-    """work_time: seconds that each job of an executor takes; it may be changed while the loop runs."""
+    """An event loop whose clock jumps to the next timer instead of waiting for it.
+
+    Args:
+        work_time: the virtual seconds that each job of an executor takes. It may be changed while the loop runs.
+    """
 
     def __init__(self, *, work_time: float = 0.0) -> None:
         self._now = 0.0
@@ -115,7 +119,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
 
 
 class _Jumps(selectors.DefaultSelector):
-    """Never sleeps: it advances the loop's clock instead."""
+    """A selector that advances the loop's virtual clock instead of sleeping. It waits only while threads work."""
 
     def __init__(self, loop: VirtualTimeLoop) -> None:
         super().__init__()

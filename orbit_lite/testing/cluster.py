@@ -55,7 +55,7 @@ _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 
 
 class _Cluster(Cluster):
-    """Its leases are short, but it waits as long for a silent runner as nodes with default settings do."""
+    """A simulated cluster with short leases, which waits for a silent workflow runner as long as default nodes do."""
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
         return super()._new_member(node_id, runner_patience=2 * NodeConfig().lease_duration, **options)
@@ -64,7 +64,9 @@ class _Cluster(Cluster):
 class MemoryCluster(ActorAccess):
     """Nodes n1, n2, … with durable actors. The test is an external client that uses `actor` and `transact`.
 
-    actors: classes and jobs that every node hosts. seed: determines all delays, so runs are reproducible.
+    Args:
+        actors: the classes and jobs that every node hosts.
+        seed: determines all delays, so runs are reproducible.
     """
 
     def __init__(self, nodes: int = 3, *, actors: Iterable[type | ActorGroup] = (), seed: int = 0) -> None:
@@ -72,15 +74,19 @@ class MemoryCluster(ActorAccess):
         self._cluster = cluster = _Cluster(self._world, nodes)
         self._client = _Client(cluster.network, cluster.nodes, self._ensure_started)
         self._has_played = self._is_playing = self._may_start = False
-        self._runner: threading.Thread | None = None  # in real time
-        self._lock = threading.RLock()  # keeps it apart from the test
+        self._runner: threading.Thread | None = None  # runs the cluster in real time
+        self._lock = threading.RLock()  # keeps that thread and the test from running the cluster at once
         for cls in actors:
             self.register(cls)
 
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
-        """Host an actor class on every node. given: its constructor's arguments.
+        """Host an actor class on every node.
 
-        Raises ConfigurationError after the first call, which starts the nodes.
+        Args:
+            given: the arguments of the class's constructor.
+
+        Raises:
+            ConfigurationError: the first call has already started the nodes.
         """
         if self._cluster.hosts:
             raise ConfigurationError("the nodes run already: register actors before the first call")
@@ -141,7 +147,7 @@ class MemoryCluster(ActorAccess):
         self._waited = 0.0
 
     def _take_calls_of_threads(self) -> bool:
-        """Plan a turn for each process that another thread has called. Return whether there is one."""
+        """Schedule each simulated process that another thread has posted work to. Return whether there was any."""
         processes = [self._client.process, *(member.process for member in self._cluster.hosts.values())]
         called = [one for one in processes if one.runs and one.ready]
         for process in called:
@@ -161,7 +167,7 @@ class MemoryCluster(ActorAccess):
 
     @contextmanager
     def _on_demand(self) -> Iterator[None]:
-        """Let the first call start the nodes in real time, unless `play` has begun. Stop them in the end."""
+        """Let the first call start the nodes in real time, unless `play` has begun. Stop the nodes on exit."""
         self._may_start = True
         self._take_launches()
         try:
@@ -203,7 +209,11 @@ class MemoryCluster(ActorAccess):
             self._cluster.kill(self._member(name))
 
     def restart(self, name: str, *, actors: Iterable[type | ActorGroup] = ()) -> None:
-        """Restart a node, killing it first if it is running. actors: classes, as for `MemoryNode.restart`."""
+        """Restart a node, killing it first if it is running.
+
+        Args:
+            actors: classes to deploy, as for `MemoryNode.restart`.
+        """
         with self._lock:
             self._cluster.deploy(self._member(name).node_id, classes_in(actors))
 
@@ -229,7 +239,7 @@ class MemoryCluster(ActorAccess):
 
 
 class _Client:
-    """The test's own process. It tries the nodes in turn, as `OrbitClient` does."""
+    """The client through which a test calls a `MemoryCluster`. It tries the nodes in turn, as `OrbitClient` does."""
 
     def __init__(self, network: Network[Member], names: Sequence[NodeId], ensure_started: Callable[[], None]) -> None:
         self.process = Process(network.world, "test")
@@ -244,7 +254,7 @@ class _Client:
         return not isinstance(asyncio.get_running_loop(), VirtualTimeLoop)
 
     async def _inside(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
-        """Await `begin()` in the test's process, from outside."""
+        """Run `begin()` in the test's simulated process, and await its result from another event loop."""
 
         async def wait() -> _Result:
             return await begin()
@@ -279,7 +289,7 @@ class _Client:
         timeout: float | None = None,
         keyed_id: str = "",
     ) -> Json:
-        """See ActorCaller."""
+        """Call a method of an actor through any node, and return its result. See `ActorCaller`."""
         scope = current_scope.get()
         if scope is not None and isinstance(node := scope.run.owner, ActorSystem):  # a transaction runs on its node
             return await scope.in_loop(node.invoke(reference, method, args, timeout=timeout, keyed_id=keyed_id))
@@ -295,11 +305,11 @@ class _Client:
     def stream(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
-        """See ActorCaller."""
+        """Raise NotImplementedError: a `MemoryCluster` has no streams."""
         raise NotImplementedError("a MemoryCluster has no streams: test them on a MemoryNode")
 
     def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
-        """See ActorCaller."""
+        """Subscribe to a topic through any node, and yield batches of updates. See `ActorCaller`."""
         if (scope := current_scope.get()) is not None:
             refuse_stream(scope.run.owner, topic.actor, topic.method or "events")
         self._ensure_started()
@@ -309,7 +319,10 @@ class _Client:
     async def _from_inside(
         self, batches: AsyncGenerator[Sequence[Update], None]
     ) -> AsyncGenerator[Sequence[Update], None]:
-        """Iterate in the test's process, whose loop closes the generator once it is dropped."""
+        """Yield the batches of a generator that runs in the test's simulated process, to another event loop.
+
+        The process's loop closes the generator once it is dropped.
+        """
         while (updates := await self._inside(lambda: anext(batches, None))) is not None:
             # Not the `Batch` itself: through its inbox, the cluster's thread would set a future of the caller's loop.
             yield list(updates)
@@ -322,7 +335,7 @@ class _Client:
         id: str | None = None,
         timeout: float | None = None,
     ) -> _Result:
-        """See ActorCaller."""
+        """Run a function as a transaction on any node, and return its result. See `ActorCaller`."""
         name = id or f"test-{next(self._numbers)}"
 
         async def run(_: Attempt, member: Member) -> tuple[_Result | None, Exception | None]:
@@ -340,11 +353,11 @@ class _Client:
         return cast(_Result, result)
 
     async def outcome(self, id: str) -> Outcome:
-        """See ActorCaller."""
+        """Ask any node for the outcome of the transaction with this id. See `ActorCaller`."""
         return await self._ask(lambda _, member: member.system.outcome(id), None)
 
     async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
-        """See Finder."""
+        """Run a query on any node, and return its answer. See `Finder`."""
         if (scope := current_scope.get()) is not None:
             refuse_query(scope.run.owner)
         return await self._ask(lambda _, member: member.system._query(question, timeout=timeout), timeout)

@@ -37,11 +37,16 @@ def find_etcd() -> str | None:
 class LocalEtcd:
     """An etcd cluster of local processes, numbered from 0. `async with` starts them, and kills them on exit.
 
-    folder: for their data and logs. program: None = the one on PATH. options: more flags for each member.
-    election_timeout: seconds; etcd's own default is 1. The shortest lease is 1.5 times this, rounded up.
-    tls: each member also serves TLS, at `tls_url`; name the certificates in `options`.
+    Args:
+        folder: holds the members' data and logs.
+        program: the etcd program. None takes the program on PATH.
+        options: more flags for each member.
+        election_timeout: in seconds; etcd's own default is 1. The shortest lease is 1.5 times this, rounded up.
+        tls: whether each member also serves TLS, at `tls_url`. Name the certificates in `options`.
 
-    Raises ConfigurationError if there is no etcd or this is Windows, and ClusterFailed if it does not start.
+    Raises:
+        ConfigurationError: etcd is not installed, or this is Windows.
+        ClusterFailed: etcd does not start.
     """
 
     def __init__(
@@ -80,7 +85,7 @@ class LocalEtcd:
 
     @property
     def tls_url(self) -> str:
-        """The same with TLS, for the host name `localhost`."""
+        """The URL for `Etcd` over TLS, with all members under the host name `localhost`."""
         return "etcds://" + ",".join(f"localhost:{self._port('tls', member)}" for member in self._members)
 
     @property

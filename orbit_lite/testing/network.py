@@ -46,9 +46,11 @@ _T = TypeVar("_T")
 
 
 class MemoryNetwork:
-    """Links between nodes, which work until a test cuts them.
+    """In-memory links between Raft nodes, which work until a test cuts them.
 
-    delay: seconds that a message takes. request_timeout: seconds that a request waits for its answer.
+    Args:
+        delay: the seconds that a message takes.
+        request_timeout: the seconds that a request waits for its answer.
     """
 
     def __init__(self, *, delay: float = 0.001, request_timeout: float = 1.0) -> None:
@@ -105,7 +107,11 @@ class MemoryNetwork:
 
 
 class MemoryTransport:
-    """The LiteRaftTransport of one node. addresses: as set by `update_node_address`."""
+    """The `LiteRaftTransport` of one node on a `MemoryNetwork`.
+
+    Attributes:
+        addresses: the addresses that `update_node_address` has set.
+    """
 
     def __init__(self, network: MemoryNetwork, node_id: NodeId) -> None:
         self._network = network

@@ -60,7 +60,7 @@ def _type_name(cls: type) -> str:
 
 
 class _Caller:
-    """Makes the calls of references, which stay valid when the node restarts."""
+    """Forwards the calls of actor references to the node's current actor system, so references survive a restart."""
 
     def __init__(self, node: MemoryNode) -> None:
         self._node = node
@@ -97,8 +97,11 @@ class _Caller:
 class MemoryNode(ActorAccess):
     """Hosts actors with the parts of an `OrbitNode`, but without its ports. Use it as `async with`.
 
-    actors: classes and groups of jobs to host, and setup functions, which run at each start. The node's clock starts at
-    the current time and follows the event loop's. While the node is open, the launches of jobs go to it.
+    The node's clock starts at the current time, and follows the event loop's clock. While the node is open, jobs are
+    launched on it.
+
+    Args:
+        actors: classes and groups of jobs to host, and setup functions, which run at each start.
     """
 
     def __init__(self, *, actors: Iterable[type | ActorGroup | SetupFunction] = ()) -> None:
@@ -169,7 +172,7 @@ class MemoryNode(ActorAccess):
 
     @property
     def system(self) -> ActorSystem:
-        """The actors since the node's last start. Raises ConfigurationError if the node is not running."""
+        """The actor system of the node's current incarnation. Raises ConfigurationError if the node is not running."""
         if self._wiring is None:
             raise ConfigurationError(
                 "the node does not run: put @virtual_time on the test, or use `async with MemoryNode(…) as node`"
@@ -193,7 +196,7 @@ class MemoryNode(ActorAccess):
 
     @contextmanager
     def _on_demand(self) -> Iterator[None]:
-        """Let the first call start the node in its event loop, unless `play` has. Stop it in the end."""
+        """Let the first call start the node in the caller's loop, unless `play` has. Stop the node on exit."""
         self._may_start = True
         self._take_launches()
         try:

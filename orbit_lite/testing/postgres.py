@@ -34,10 +34,20 @@ def find_postgres() -> Path | None:
 
 
 class LocalPostgres:
-    """A running server that trusts everybody on this machine. Use `with`, or call `close`. Its methods block.
+    """A running PostgreSQL server that trusts everybody on this machine. Use `with`, or call `close`.
 
-    settings: as in postgresql.conf. url: for a node's `state`. folder: holds its Unix socket, `data` and `log`. Raises
-    ConfigurationError if PostgreSQL is not installed or this is Windows, IoError if it does not start.
+    Its methods block.
+
+    Args:
+        settings: server settings, as in postgresql.conf.
+
+    Attributes:
+        url: the server's URL, for a node's setting `state`.
+        folder: holds the server's Unix socket, `data` and `log`.
+
+    Raises:
+        ConfigurationError: PostgreSQL is not installed, or this is Windows.
+        IoError: the server does not start.
     """
 
     def __init__(self, **settings: str) -> None:

@@ -209,7 +209,7 @@ def _wrapped(arguments: list[model.Json]) -> list[model.Json]:
 
 
 def contents() -> SearchStrategy[model.Content]:
-    """Draw each of the six contents."""
+    """Draw each of the six kinds of content that a message of an actor stream can have."""
     return st.one_of(
         invocation_requests(),
         st.builds(model.InvocationResponse, json_texts()),
@@ -265,7 +265,7 @@ def transaction_states() -> SearchStrategy[model.TransactionState]:
 def transaction_messages(
     *, actor: SearchStrategy[model.AddressableReference] | None = None
 ) -> SearchStrategy[model.TransactionMessage]:
-    """Draw the seven messages, about any or the given actors.
+    """Draw the seven kinds of two-phase commit messages, about any actors or the given actors.
 
     The wire format loses the kind of a key. To compare messages after a round trip, draw actors with keys of one kind:
     `actor=addressable_references(kinds=[KeyKind.STRING])`.

@@ -1,1 +1,1 @@
-"""Makes keys and signs certificates, with the tool that the machine has."""
+"""Generates keys and signs certificates, with `openssl` or the `cryptography` package, whichever is installed."""

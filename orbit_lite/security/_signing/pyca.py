@@ -1,4 +1,4 @@
-"""Signs certificates with the `cryptography` package; see `signing`."""
+"""Signs certificates with the `cryptography` package, on machines without the `openssl` program."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ __all__ = ["by_package"]
 
 
 def by_package(subject: Subject, begins: int, issuer: Pair | None, key: str) -> Pair:
-    """Return a certificate, with a new key if none is given; see `signing.sign`."""
+    """Sign a certificate that is valid from `begins`. Generate a key if `key` is empty. See `tools.sign`."""
     private = _load(key) if key else ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject.name)])
     signer, signer_name, signer_key = private, name, private.public_key()
@@ -53,7 +53,7 @@ def by_package(subject: Subject, begins: int, issuer: Pair | None, key: str) -> 
 
 
 def convert_key(key: str, before: str, after: str) -> str:
-    """Return a key with another password; empty: none."""
+    """Decrypt a PEM key with the password `before`, and encrypt it with `after`. An empty password means none."""
     private = serialization.load_pem_private_key(key.encode(), before.encode() or None)
     encryption = serialization.BestAvailableEncryption(after.encode()) if after else serialization.NoEncryption()
     return (

@@ -29,7 +29,7 @@ BACKDATED: Final = 3600  # seconds
 #: What to do on a machine that cannot sign.
 SIGNING_ADVICE: Final = 'install the `openssl` program, or pip install "orbit-lite[security]"'
 _LIMIT: Final = 30.0  # seconds for the program
-_PASSWORD: Final = "ORBIT_KEY_PASSWORD"  # noqa: S105  # the variable in which the program gets one
+_PASSWORD: Final = "ORBIT_KEY_PASSWORD"  # noqa: S105  # the environment variable that passes a password
 
 
 def can_sign() -> bool:
@@ -43,10 +43,16 @@ def _openssl() -> str | None:
 
 
 def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "") -> Pair:
-    """Return a certificate, with a new key if none is given.
+    """Sign a certificate for a subject, and return the certificate with its key.
 
-    issuer: the signing CA; None: self-signed. now: seconds since 1970. key: PEM; certifies that existing key. Raises
-    ConfigurationError if this machine cannot sign, IoError if the program fails.
+    Args:
+        now: seconds since 1970.
+        issuer: the signing CA. None makes a self-signed certificate.
+        key: an existing key to certify, as PEM. If it is empty, a new key is generated.
+
+    Raises:
+        ConfigurationError: this machine cannot sign.
+        IoError: the `openssl` program failed.
     """
     if (program := _openssl()) is not None:
         return _by_program(program, subject, now - BACKDATED, issuer, key)
@@ -159,7 +165,7 @@ def _write(path: Path, text: str) -> None:
 
 
 def _run(program: str, *arguments: str, password: str, folder: Path | None = None, given: str = "") -> str:
-    """Return the output of the program. given: its input."""
+    """Run `openssl` with the text `given` as its standard input, and return its output. Raises IoError."""
     environ = {name: value for name, value in os.environ.items() if name != "OPENSSL_CONF"} | {_PASSWORD: password}
     try:
         done = subprocess.run(  # noqa: S603  # the arguments are our own; what comes from peers is in the files

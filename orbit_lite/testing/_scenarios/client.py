@@ -1,4 +1,4 @@
-"""The client of a test with `@simulate`: that of `MemoryCluster`, with more patience and a trace."""
+"""The client of a test with `@simulate`. It extends the client of `MemoryCluster` with longer retries and a trace."""
 
 from __future__ import annotations
 
@@ -25,12 +25,16 @@ from orbit_lite.testing.simulation.actors.network import Network
 
 _Result = TypeVar("_Result")
 
-#: Whether the running code is an invariant, whose calls are not part of the story.
+#: Whether the running code is an invariant, whose calls the trace leaves out.
 is_checking: ContextVar[bool] = ContextVar("orbit_lite.is_checking", default=False)
 
 
 class PatientClient(_Client):
-    """on_call: gets the name of each call that the test begins."""
+    """Makes a test's calls, retries them through faults, and writes them to the trace.
+
+    Args:
+        on_call: is called with the name of each call that the test begins.
+    """
 
     def __init__(
         self,
@@ -91,7 +95,7 @@ class PatientClient(_Client):
         return result
 
     async def invoke(self, reference: AddressableReference, method: str, args: Sequence[Json], **options: Any) -> Json:
-        """See ActorCaller."""
+        """Call a method of an actor, and write the call to the trace. See `ActorCaller`."""
         __tracebackhide__ = True
         call = super().invoke(reference, method, args, **options)
         method, _, operation = method.partition("$")
@@ -106,7 +110,7 @@ class PatientClient(_Client):
         return await self._traced(name, f"calls {name}({', '.join(map(text_of, args))})", call, shows_result=True)
 
     async def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
-        """See ActorCaller."""
+        """Yield the updates of a topic. The subscription counts as an open call until its first batch arrives."""
         async with aclosing(super()._subscribe(topic)) as attempt:
             with self._opened():
                 updates = await anext(attempt, None)
@@ -117,7 +121,7 @@ class PatientClient(_Client):
     async def run_transaction(
         self, function: Callable[..., Awaitable[_Result]], args: Sequence[object], **options: Any
     ) -> _Result:
-        """See ActorCaller."""
+        """Run a function as a transaction, and write the call to the trace. See `ActorCaller`."""
         __tracebackhide__ = True
         name = f"the transaction {getattr(function, '__name__', '')}"
         call = super().run_transaction(function, args, **options)

@@ -1,4 +1,4 @@
-"""What a test with `@simulate` gets."""
+"""`SimulatedCluster`, the first argument of a test with `@simulate`."""
 
 from __future__ import annotations
 
@@ -39,9 +39,13 @@ class SimulatedCluster(ActorAccess):
         return self._simulation.client
 
     def register(self, cls: _ActorClass, /, **given: Any) -> _ActorClass:
-        """Host an actor class on every node. given: its constructor's arguments, such as a fake service.
+        """Host an actor class on every node.
 
-        Raises ConfigurationError after the first call, which starts the nodes.
+        Args:
+            given: the arguments of the class's constructor, such as a fake service.
+
+        Raises:
+            ConfigurationError: the first call has already started the nodes.
         """
         if self._simulation.has_begun:
             raise ConfigurationError("the nodes run already: register actors before the first call")
@@ -64,7 +68,11 @@ class SimulatedCluster(ActorAccess):
         return check
 
     async def restart(self, *, actors: Iterable[type | ActorGroup] = ()) -> None:
-        """Restart one node after another, so that old and new code meet. actors: see `MemoryNode.restart`."""
+        """Restart one node after another, so that old and new code run side by side.
+
+        Args:
+            actors: classes to deploy, as for `MemoryNode.restart`.
+        """
         await self._simulation.roll_out(classes_in(actors))
 
     async def settle(self) -> None:

@@ -35,7 +35,11 @@ def simulate(*actors: Any, seeds: int = _SEEDS, nodes: int = 3) -> Any:
     The test's first argument is a `SimulatedCluster`; the others are fixtures and parameters as usual. Seed 0 has no
     faults. A failure shows what has happened, and the later seeds are skipped.
 
-    actors: classes and groups of jobs that every node hosts. Raises ConfigurationError.
+    Args:
+        actors: the classes and groups of jobs that every node hosts.
+
+    Raises:
+        ConfigurationError: an argument is invalid, or the test is not an `async def` that takes a cluster.
     """
     if len(actors) == 1 and inspect.isfunction(actors[0]):
         return _decorate(actors[0], (), seeds, nodes)

@@ -39,7 +39,7 @@ from orbit_lite.testing.simulation.actors._stored import Commits, changes_in
 from orbit_lite.testing.simulation.actors.log import Proposal
 from orbit_lite.testing.simulation.actors.member import Member
 
-#: How often each fault is drawn, and its words.
+#: The weight with which each fault is drawn, and its line in the trace.
 _FAULTS = {
     "kill": (12, "{node} is killed {when}"),
     "kill all": (1, "all nodes are killed {when}"),
@@ -48,9 +48,9 @@ _FAULTS = {
     "pause": (2, "{node} is suspended for {seconds:.1f} s {when}"),
     "moves": (1, "{node} gives up its actors {when}"),
 }
-#: The chances of the seeds from 1 on, in turns. The first have few faults, so that a failure has a short trace.
+#: The chance of a fault for seeds 1, 2, …, repeating. The first seeds have few faults, so a failure has a short trace.
 _CHANCES = (0.05, 0.05, 0.1, 0.1, 0.1, 0.15, 0.15, 0.2, 0.2, 0.3)
-#: Most seconds that a fault lasts, and in which the nodes get over it afterwards.
+#: The most seconds that a fault lasts, and the most seconds that the nodes need to recover afterwards.
 _LONGEST, _RECOVERY = 6.0, 8.0
 #: Seconds between two looks at an idle cluster, and the least that is worth a skip.
 _LOOK, _LEAST_SKIP = 0.25, 5.0
@@ -61,7 +61,7 @@ _HANGS = 600.0
 
 
 class _Node(Member):
-    """A member whose threads are part of the simulation."""
+    """A simulated node whose worker threads also run in virtual time."""
 
     threads: SteppedThreads | None = None
 
@@ -72,18 +72,18 @@ class _Node(Member):
 
     @property
     def is_busy(self) -> bool:
-        """Whether it starts, or runs code of the user's."""
+        """Whether the node is still starting, or is running the user's code."""
         return not hasattr(self, "system") or any(not call.method.endswith("$wait") for call in self.system._in_flight)
 
 
 class ScenarioSimulation(Cluster):
-    """Call `play` once.
+    """The nodes, faults and virtual time of one seed of a test with `@simulate`. Call `play` once.
 
     Attributes:
-        checks: are called after each event, and raise what ends the run.
-        changed: is set by each commit.
-        failure: ends the run.
-        faults: how many have struck.
+        checks: functions that are called after each event. An error that they raise ends the run.
+        changed: an event that each commit sets.
+        failure: an error that ends the run, once it is set.
+        faults: the number of faults injected so far.
     """
 
     def __init__(self, seed: int, nodes: int) -> None:
@@ -138,7 +138,10 @@ class ScenarioSimulation(Cluster):
 
     @contextmanager
     def _surroundings(self) -> Iterator[None]:
-        """Extend `repeatable` to what users' code has, such as `from uuid import uuid4`."""
+        """Make randomness, clocks and garbage collection deterministic for users' code, beyond what `repeatable` does.
+
+        This also covers names that were imported earlier, as by `from uuid import uuid4`.
+        """
         noise = self.world.stream("urandom").randbytes
         with ExitStack() as stack:
             stack.enter_context(patch.object(os, "urandom", noise))
@@ -204,7 +207,7 @@ class ScenarioSimulation(Cluster):
     # ------------------------------------------------------------ faults
 
     def _moment(self, member: Member, when: str, *, delay: float = 0.0) -> str:
-        """Perhaps strike a node as soon as its running callback has ended. Return the fault, if any."""
+        """Draw whether a fault hits this node once its running callback has ended. Return the kind of fault, or ""."""
         self._moments[when] += 1
         luck = self._luck
         if self.is_healing or not member.process.runs or luck.random() >= self._chance / self._moments[when]:

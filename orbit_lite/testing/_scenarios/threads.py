@@ -1,4 +1,4 @@
-"""Blocking functions in a simulation: each has a real thread, and the world stands still while that works."""
+"""Runs blocking functions in a simulation. Each gets a real thread, and virtual time stops while the thread works."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ def sleep(seconds: float) -> None:
 
 
 class SteppedThreads(Threads):
-    """The threads of one process. Those of a killed one never wake up."""
+    """The worker threads of one simulated process, which the simulation wakes one at a time.
+
+    The threads of a killed process never wake up.
+    """
 
     def __init__(self, config: ActorConfig, process: Process) -> None:
         super().__init__(config)
@@ -41,7 +44,7 @@ class SteppedThreads(Threads):
         self._asleep: dict[Job, threading.Event] = {}
 
     def is_job(self) -> bool:
-        """Return whether another thread than the world's asks."""
+        """Return whether the calling thread differs from the thread that runs the simulation."""
         return threading.get_ident() != self._home
 
     def _start(self, job: Job) -> None:
@@ -80,7 +83,7 @@ class SteppedThreads(Threads):
             self.wait(before)
 
     def wait(self, before: int = 0) -> None:
-        """Wait until no thread works, or one has given its loop more to do than `before` callbacks."""
+        """Block until no thread works, or until the process's loop has more than `before` callbacks ready."""
         ready, deadline = self._process.ready, time.perf_counter() + _LONGEST
         while len(ready) <= before and (awake := [job for job in self._working if job not in self._asleep]):
             if time.perf_counter() > deadline:

@@ -37,7 +37,14 @@ def time_of(seconds: float) -> str:
 
 
 class Trace:
-    """now: returns the seconds since the run began. runs: the last saved row of each run, by its actor and id."""
+    """The log of calls, steps, commits and faults that a failed `@simulate` test shows.
+
+    Args:
+        now: returns the seconds since the simulation began.
+
+    Attributes:
+        runs: the last saved row of each workflow run, by its actor and id.
+    """
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.runs: dict[tuple[str, str], RunRow] = {}
@@ -53,7 +60,7 @@ class Trace:
             self._lines.append((_cut(line, _LINE), is_fault))
 
     def add_commit(self, change: Change) -> None:
-        """Add what a commit has saved of an actor."""
+        """Add a line that describes what a commit has saved for one actor."""
         if parts := list(self._parts_of(change)):
             self.add("log", f"commits {name_of(change.actor)}: {', '.join(parts)}")
 

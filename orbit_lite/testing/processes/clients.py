@@ -34,7 +34,12 @@ History = list[Call[KeyValueOperation]]
 
 
 class RecordingClient:
-    """calls: its history, with times of `time.monotonic()`. given_up: number of operations without an outcome."""
+    """A client of the key-value machine that records its operations for a linearizability check.
+
+    Attributes:
+        calls: the client's history, with times from `time.monotonic()`.
+        given_up: the number of operations without an outcome.
+    """
 
     def __init__(self, name: str, addresses: Sequence[str], random: Random, *, patience: float = PATIENCE) -> None:
         self.name = name
@@ -92,13 +97,16 @@ class RecordingClient:
 
 
 class WindowedWorkload:
-    """Operations of all clients on a few keys, then on the next few.
+    """Draws operations for all clients on a few keys at a time (a window), and then moves on to fresh keys.
 
     So a history of any length splits into parts of limited size, which share no state and are checked one by one.
+
+    Args:
+        size: the operations for each key of a window.
+        keys: the keys in a window. The checker can handle about eight clients for each key.
     """
 
     def __init__(self, size: int = 300, keys: int = 1) -> None:
-        """size: operations in a window. keys: keys in a window; the checker can handle about eight clients for each."""
         self._size = size * keys
         self._keys = keys
         self._drawn = 0
@@ -114,12 +122,15 @@ class WindowedWorkload:
 
 
 class Load:
-    """Clients that work until the block ends: `async with Load(addresses, seed=7) as load`."""
+    """Clients that send operations to a cluster until the block ends: `async with Load(addresses, seed=7) as load`.
+
+    Args:
+        rest: the longest pause between two operations of a client, in seconds.
+    """
 
     def __init__(
         self, addresses: Sequence[str], *, seed: int, clients: int = 6, rest: float = REST, patience: float = PATIENCE
     ) -> None:
-        """rest: most seconds between two operations of a client."""
         self._workload = WindowedWorkload(keys=max(1, clients // 6))
         self._random = Random(seed)
         self._clients = [
@@ -184,9 +195,9 @@ class Load:
 
 
 async def verdict_of(history: History, addresses: Sequence[str]) -> Verdict:
-    """Check a history whose clients have ended, after one more read of every key.
+    """Read every key once more, and check that the history with these reads is linearizable.
 
-    An acknowledged write that was lost then fits into no order before that read.
+    The history's clients must have ended. The last reads expose any acknowledged write that was lost.
     """
     reader = RecordingClient("reader", addresses, Random(0))
     try:

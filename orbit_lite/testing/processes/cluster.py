@@ -39,14 +39,19 @@ class ClusterFailed(Exception):
 
 
 def _path(folders: Sequence[Path]) -> str:
-    """Return where a node finds our packages. It may have another interpreter, so it gets no more of our path."""
+    """Return the PYTHONPATH for a node. It leaves out the rest of `sys.path`: the node may use another interpreter."""
     ours = [str(Path(package.__path__[0]).parent) for package in (orbit_lite, orbit_proto)]
     theirs = filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))
     return os.pathsep.join(dict.fromkeys([*ours, *map(str, folders), *theirs]))
 
 
 class NodeProcess:
-    """One node: a process that may be down, and a folder that outlives it."""
+    """One node of a `ProcessCluster`: a process that may be down, and a folder that outlasts the process.
+
+    Args:
+        prefix: a program that runs the command, if any.
+        path: further folders with the node's modules.
+    """
 
     def __init__(
         self,
@@ -58,7 +63,6 @@ class NodeProcess:
         *,
         path: Sequence[Path] = (),
     ) -> None:
-        """prefix: a program that runs the command, if any. path: further folders with the node's modules."""
         self.name = name
         self.address = address
         self.folder = folder
@@ -172,7 +176,7 @@ class NodeProcess:
         return self.log.read_text(errors="replace")[-LAST_WORDS:] if self.log.exists() else ""
 
     def leaderships(self) -> list[int]:
-        """Return the terms in which it led, from its own notes."""
+        """Return the terms in which this node led, from the file in which the node records them."""
         path = self.folder / LEADERSHIPS
         return [int(line) for line in path.read_text("ascii").split()] if path.exists() else []
 
@@ -184,7 +188,15 @@ class NodeProcess:
 
 
 class ProcessCluster:
-    """A cluster that runs, and has a leader, in the block `async with ProcessCluster(folder, 3) as cluster`."""
+    """A Raft cluster of local processes. `async with ProcessCluster(folder, 3)` starts it and waits for a leader.
+
+    Args:
+        config: fields of `RaftConfig`.
+        module: the Python module that each node runs.
+        path: further folders with modules.
+        addresses: the nodes' addresses, if they are not on loopback.
+        prefixes: for each node, a program that runs its command.
+    """
 
     def __init__(
         self,
@@ -198,10 +210,6 @@ class ProcessCluster:
         addresses: Sequence[str] = (),
         prefixes: Sequence[Sequence[str]] = (),
     ) -> None:
-        """config: fields of RaftConfig. module: the program of a node. path: further folders with modules.
-
-        addresses: the nodes' addresses, if they are not on loopback. prefixes: programs that run the nodes' commands.
-        """
         self._reserved = [] if addresses else [reserve() for _ in range(nodes)]
         found = addresses or [f"{HOST}:{held.port}" for held in self._reserved]
         names = [f"n{number + 1}" for number in range(nodes)]
@@ -290,7 +298,7 @@ class ProcessCluster:
     async def until(
         self, found: Callable[[Mapping[str, dict[str, Any]]], Any], what: str, *, timeout: float = PATIENCE
     ) -> Any:
-        """Wait until `found` returns something for the statuses, and return that. Raises ClusterFailed."""
+        """Poll the nodes until `found(statuses)` is not None, and return that value. Raises ClusterFailed."""
         statuses: dict[str, dict[str, Any]] = {}
         try:
             async with asyncio.timeout(timeout):

@@ -28,7 +28,7 @@ MACHINE = "store"
 
 
 class StatusService:
-    """Status: returns this node's status as JSON."""
+    """Serves the method Status, which returns this node's status as JSON."""
 
     def __init__(self, consensus: RaftConsensus) -> None:
         self._consensus = consensus
@@ -41,10 +41,11 @@ class StatusService:
 
 
 class MachineService:
-    """The methods of the state machine.
+    """Serves the key-value state machine to clients.
 
-    Propose: applies a command, and returns its result once it is committed and applied here. Read: returns the value
-    of a key. Digest: returns a hash of the machine's local state.
+    - Propose applies a command, and returns its result once the command is committed and applied on this node.
+    - Read returns the value of a key.
+    - Digest returns a hash of the machine's local state.
     """
 
     def __init__(self, consensus: RaftConsensus, machine: KeyValueMachine) -> None:
