@@ -40,9 +40,15 @@ _LAST_WORDS = 4096  # bytes
 
 
 class NodeProcess:
-    """A node in its own process. folder: holds its state and its log. url, page, pid: known once it has started.
+    """One node of the demo, which runs as a child process.
 
-    settings: variables of its environment, as docs/reference/configuration.md names them.
+    Args:
+        folder: holds the node's state and its log.
+        options: further options for `orbit-lite serve`.
+        settings: environment variables, as docs/reference/configuration.md names them.
+
+    Attributes:
+        url: the node's address. Like `page` and `pid`, it is known once the node has started.
     """
 
     def __init__(self, name: str, folder: Path, *options: str, settings: Mapping[str, str] | None = None) -> None:
@@ -97,7 +103,7 @@ class NodeProcess:
 
     @property
     def ending(self) -> str:
-        """How the process ended, in words."""
+        """A sentence that says how the process ended, with the last lines of its log."""
         code = None if self._process is None else self._process.returncode
         how = "runs" if code is None else f"ended with status {code}"
         if code is not None and code < 0:
@@ -133,7 +139,10 @@ class NodeProcess:
 
 
 class Cluster:
-    """`count` nodes that host the actors of a module. They run within `async with`. Their files stay in `folder`."""
+    """A local cluster of `count` node processes, which host the actors of `module`.
+
+    The nodes run within `async with`. Their files stay in `folder`.
+    """
 
     def __init__(
         self,
@@ -183,7 +192,7 @@ class Cluster:
         return node
 
     async def _invitation(self, founder: NodeProcess) -> str:
-        """Return where the other nodes join, with a token if the founder has made certificates."""
+        """Return the address at which the other nodes join, with a token if the first node has made certificates."""
         file = self._folder / founder.name / "cluster.pem"
         if not file.exists():
             return founder.url
@@ -221,11 +230,11 @@ class Cluster:
         return sum(member.voter for member in report.members) >= voters and len(following) >= len(self.running) - 1
 
     def safest(self, leader: NodeProcess) -> NodeProcess:
-        """Return the node that the demo kills last, if at all: a page on it sees the others die and come back."""
+        """Return the node that the demo kills last, if at all. Its admin page can show the others die and come back."""
         return next((node for node in reversed(self.nodes) if node is not leader), leader)
 
     async def guard(self, work: Coroutine[Any, Any, _Result]) -> _Result:
-        """Return what the work returns. Raises ClusterError as soon as a node exits unexpectedly."""
+        """Await `work` and return its result, but raise ClusterError as soon as a node exits unexpectedly."""
         doing = create_task(work)
         watching = create_task(self._loss())
         try:

@@ -1,4 +1,4 @@
-"""The old fields of `orbit-lite demo --json`. What the demo no longer measures is null."""
+"""Adds the fields that earlier releases printed to `orbit-lite demo --json`. Values no longer measured are null."""
 
 from __future__ import annotations
 
@@ -14,7 +14,11 @@ _TIMEOUT = 5.0
 
 
 async def with_old_fields(document: Any, cluster: Any) -> Any:
-    """Return the demo's document with the old fields. cluster: the demo's, which still runs."""
+    """Return the demo's JSON report with the fields of earlier releases added.
+
+    Args:
+        cluster: the demo's cluster. It must still run, because its nodes are asked for their statistics.
+    """
     rows, money, kills = document["rows"], document["money"], document["kills"]
     refused = [{**row, "state": "refunded" if "limit" in row["reason"] else "rejected"} for row in document["refused"]]
     refunded = sum(row["state"] == "refunded" for row in refused)

@@ -41,7 +41,12 @@ _UNDECODED = re.compile("[\udc80-\udcff]")
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """A valid row. line: its first line, from 1. amount: cents."""
+    """A valid row of the input: a transfer of money between two accounts.
+
+    Attributes:
+        line: the number of the row's first line, counted from 1.
+        amount: the amount in cents.
+    """
 
     line: int
     sender: str
@@ -52,7 +57,13 @@ class Transfer:
 
 @dataclass(frozen=True, slots=True)
 class Rejection:
-    """A row that is not a transfer, on lines first..last. text: its beginning, printable on one line."""
+    """A row of the input that is not a valid transfer.
+
+    Attributes:
+        first: the number of the row's first line.
+        last: the number of its last line.
+        text: the beginning of the row, printable on one line.
+    """
 
     first: int
     last: int
@@ -62,7 +73,7 @@ class Rejection:
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """The rows of a file, in its order."""
+    """The parsed input file: its transfers and its rejected rows, each in the order of the file."""
 
     transfers: tuple[Transfer, ...]
     rejections: tuple[Rejection, ...]
@@ -75,7 +86,11 @@ class Sheet:
 
 @dataclass(frozen=True, slots=True)
 class _Row:
-    """A row of the file. problem: why it could not be read; `fields` is empty then."""
+    """A row of the CSV file, split into fields.
+
+    Attributes:
+        problem: why the row could not be read. `fields` is empty then.
+    """
 
     first: int
     last: int
@@ -105,7 +120,7 @@ def read_sheet(data: bytes) -> Sheet:
 
 
 def _header(text: str) -> tuple[str, _Row]:
-    """Return the separator and the first row that name most of the required columns."""
+    """Find the header: return the separator and the earliest row that together name the most required columns."""
     rows = [(separator, row) for separator in _SEPARATORS for row in islice(_scan(text, separator), _TITLES + 1)]
     if not rows:
         raise ParseError(f"the input is empty: its first row must name the columns {', '.join(_REQUIRED)} and note")

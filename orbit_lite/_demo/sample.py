@@ -73,7 +73,7 @@ _BAD_ROWS: tuple[tuple[int, bytes], ...] = (
 
 
 def make_sample() -> bytes:
-    """Return a CSV file."""
+    """Return the demo's sample transfers as the bytes of a CSV file."""
     dice = random.Random(_SEED)
     names = [f"{first} {last}" for last in _LAST for first in _FIRST]
     bad = dict(_BAD_ROWS)

@@ -3,7 +3,7 @@
     INSTALLED_APPS = [..., "orbit_lite.django"]
     TASKS = {"default": {"BACKEND": "orbit_lite.django.OutboxBackend"}}
 
-As a job is, each task is an actor type, and each run has one step and an actor of its own. The type has one workflow
+Like a job, each task is an actor type, and each run has one step and an actor of its own. The type has one workflow
 for each queue, since Django chooses the queue with each call. A `TaskResult` is read from the rows of its run.
 
     _backend    `Backend` starts a run at once; `OutboxBackend` inserts a row into `_table`

@@ -1,4 +1,4 @@
-"""The actor of a task's run: how it is named and started, its one step, and what it reports."""
+"""Runs a Django task as a workflow: builds the task's actor class, whose workflow has one step, and reports on runs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,12 @@ def _workflow_name(queue_name: str) -> str:
 
 
 def start_of(alias: str, path: str, result_id: str, call: Call) -> runs.Start:
-    """Return the start of a task's run. alias: that of the backend. Raises OrbitError."""
+    """Return the request that starts the run of an enqueued task. Raises OrbitError.
+
+    Args:
+        alias: the backend's name in the setting `TASKS`.
+        path: the task's module path.
+    """
     run_after = None if call["run_after"] is None else datetime.fromisoformat(call["run_after"])
     if run_after is not None and timezone.is_naive(run_after):  # without USE_TZ
         run_after = timezone.make_aware(run_after, timezone.get_default_timezone())
@@ -36,7 +41,7 @@ def start_of(alias: str, path: str, result_id: str, call: Call) -> runs.Start:
 
 
 def actor_class(task: Task, backend: Any, options: Options, feeder: Feeder) -> type:
-    """Return the actor class by which a backend runs a task."""
+    """Create the actor class that runs a task for a backend. The class has one workflow for each queue."""
     members = {
         "__module__": task.func.__module__,
         "task": task,
@@ -72,7 +77,7 @@ def _new_workflow(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
 
 
 class TaskActor:
-    """The base of the class of each task. An actor's key is the id of its run."""
+    """The base class of the actors that run Django tasks. Each actor has one run, whose id is the actor's key."""
 
     task: ClassVar[Task]
     backend: ClassVar[Any]
@@ -107,7 +112,7 @@ class TaskActor:
 
 
 def _report_after(call: Call, failures: Sequence[runs.Failure]) -> Report:
-    """Return the report of a run that waits for its next attempt."""
+    """Return the report of a run that has had these failed attempts, and waits for its next attempt."""
     return Report(
         call=call,
         status="READY",

@@ -1,6 +1,6 @@
-"""One attempt at a task, with Django's signals around it. An exception of a signal's receiver is only logged.
+"""Runs one attempt at a Django task, and sends Django's signals around it. A receiver's exception is only logged.
 
-It knows no actor, so it runs alike on a thread, in the node's event loop, and in a worker process.
+This code uses no actor, so it works alike on a thread, in the node's event loop, and in a worker process.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ from orbit_lite.telemetry._tracebacks import traceback_text
 
 @dataclass(kw_only=True)
 class TaskAttempt:
-    """Each of its `run` methods returns the result of the step.
+    """One attempt at running a Django task. Each `run_…` method returns the record that the workflow step saves.
 
     Attributes:
-        sender: the class of the backend, whose name in `TASKS` is `alias`.
-        report: its last attempt is this attempt.
+        sender: the backend's class, which Django's signals name as their sender.
+        alias: the backend's name in the setting `TASKS`.
+        report: the run's report. Its last attempt is this attempt.
         is_last: no retry is left.
         has_returned: the task has returned. If its value cannot be saved, a retry would only repeat its effect.
     """
@@ -69,7 +70,7 @@ class TaskAttempt:
         return self.report["attempts"][-1]
 
     async def run_in_worker(self) -> Attempt:
-        """Run any task in a worker process, which sends the signals for as long as it lives."""
+        """Run the task in a worker process. The worker sends Django's signals, unless it is killed first."""
         try:
             attempt: Attempt = await runs.call_in_worker(_InWorker(self))
         except _TaskFailed as failed:
@@ -97,10 +98,12 @@ class TaskAttempt:
             await signals.task_finished.asend_robust(self.sender, task_result=self._fail(error))
 
     def _succeed(self, value: object) -> TaskResult:
-        """Return the result of a task that has returned.
+        """Record the task's return value, and return Django's successful `TaskResult`.
 
-        Raises TypeError or ValueError if its value is no JSON, SerializationError if the value is too large, and
-        TimeoutError if it comes too late.
+        Raises:
+            TypeError, ValueError: the value is not JSON.
+            SerializationError: the value is too large.
+            TimeoutError: the task has returned after its timeout.
         """
         if not iscoroutinefunction(self.task.func) and runs.has_timed_out():  # nothing could stop its thread
             raise _timeout()
@@ -111,7 +114,7 @@ class TaskAttempt:
         return self._result("SUCCESSFUL")
 
     def _fail(self, error: BaseException) -> TaskResult:
-        """Return the result of a task that has raised."""
+        """Record the task's exception, and return Django's failed `TaskResult`."""
         self.report["errors"].append(error_of(runs.class_path(error), traceback_text(error)))
         return self._result("FAILED")
 
@@ -138,7 +141,10 @@ async def _await(result: TaskResult) -> Any:
 
 
 def _as_failure(error: BaseException) -> RuntimeError:
-    """Return the failure for an exception that a step lets pass. Ctrl-C is not its cause: a node handles signals."""
+    """Return a RuntimeError for a task's KeyboardInterrupt or GeneratorExit, which a step would not count as a failure.
+
+    Ctrl-C cannot be the cause, because a node handles signals itself.
+    """
     return RuntimeError(f"the task has raised {type(error).__name__}")
 
 
@@ -147,11 +153,14 @@ def _timeout() -> TimeoutError:
 
 
 class _TaskFailed(Exception):
-    """The worker has seen the failure, and sent its signal. Its arguments: the exception, and `has_returned`."""
+    """Carries a task's exception from the worker process to the node. The worker has sent any signal that was due.
+
+    Its arguments are the exception, and the attempt's `has_returned`.
+    """
 
 
 class _InWorker:
-    """An attempt on its way to a worker."""
+    """A picklable callable that runs a task's attempt in a worker process."""
 
     def __init__(self, attempt: TaskAttempt) -> None:
         task = attempt.task

@@ -51,7 +51,7 @@ _tasks_by_prefix: dict[str, Task] = {}
 
 
 class _NewRun(NamedTuple):
-    """What `enqueue` has checked, and must save."""
+    """A validated call of a task, which `enqueue` has yet to save."""
 
     task: Task
     id: str
@@ -60,7 +60,10 @@ class _NewRun(NamedTuple):
 
 
 class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
-    """Sends each task to a node at once. It finds the nodes as the launch of a job does, and connects on first use."""
+    """A Django task backend that sends each task to a node at once.
+
+    It finds the nodes in the same way as the launch of a job, and connects on first use.
+    """
 
     supports_defer = True
     supports_async_task = True
@@ -81,7 +84,7 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
         return result
 
     async def aenqueue(self, task: Task, args: Sequence[object], kwargs: Mapping[str, object]) -> TaskResult:
-        """See `enqueue`."""
+        """Save a call of the task, and return its unfinished result. This is the async form of `enqueue`."""
         run = self._new_run(task, args, kwargs)
         await self._asave(run)
         result = self._waiting_result(task, run.id, run.call)
@@ -89,14 +92,14 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
         return result
 
     def get_result(self, result_id: str) -> TaskResult:
-        """Return the result of an id as it is now. Raises TaskResultDoesNotExist or OrbitError."""
+        """Return the current result of the task call with this id. Raises TaskResultDoesNotExist or OrbitError."""
         task = _task_of(result_id)
         route = self._route_to(task)
         report = route.wait(partial(self._report, route.caller, task, result_id))
         return result_of(task, self.alias, result_id, report)
 
     async def aget_result(self, result_id: str) -> TaskResult:
-        """See `get_result`."""
+        """Return the current result of the task call with this id. This is the async form of `get_result`."""
         task = _task_of(result_id)
         report = await self._report(self._route_to(task).caller, task, result_id)
         return result_of(task, self.alias, result_id, report)
@@ -147,7 +150,7 @@ class OutboxBackend(Backend):
     _has_orbit_outbox = True
 
     def get_result(self, result_id: str) -> TaskResult:
-        """See `Backend`. A task that is still in the table needs no node."""
+        """Return the current result of the task call with this id. A call that is still in the outbox needs no node."""
         task = _task_of(result_id)
         row = self._find(result_id)  # first, because a row is deleted only after its run is saved
         if row is None:
@@ -158,7 +161,7 @@ class OutboxBackend(Backend):
         return self._waiting_result(task, result_id, json.loads(row.payload), row.problem)
 
     async def aget_result(self, result_id: str) -> TaskResult:
-        """See `get_result`."""
+        """Return the current result of the task call with this id. This is the async form of `get_result`."""
         task = _task_of(result_id)
         row = await sync_to_async(self._find)(result_id)
         if row is None:
@@ -169,7 +172,7 @@ class OutboxBackend(Backend):
         return self._waiting_result(task, result_id, json.loads(row.payload), row.problem)
 
     def check(self, **_: object) -> Iterator[checks.CheckMessage]:
-        """Yield what `manage.py check` reports."""
+        """Yield an error for `manage.py check` if "orbit_lite.django" is not in INSTALLED_APPS."""
         if not apps.is_installed("orbit_lite.django"):
             yield checks.Error('OutboxBackend needs "orbit_lite.django" in INSTALLED_APPS.', id="orbit_lite.E001")
 
@@ -183,7 +186,10 @@ class OutboxBackend(Backend):
         return Table().find(result_id, self.alias)
 
     def _has_local_node(self, task: Task, row: Row) -> bool:
-        """Return whether a node in this process may have the run. Asking it also starts the fixture `orbit_node`."""
+        """Return whether a node in this process may already have the run of an outbox row.
+
+        The caller then asks that node, which also starts the test fixture `orbit_node`.
+        """
         return not row.problem and local_nodes.find(self._type_of(task)) is not None
 
 
@@ -199,7 +205,7 @@ async def _send(start: Start, caller: ActorCaller) -> None:
 
 
 def _task_of(result_id: object) -> Task:
-    """Return the task that an id belongs to. Raises TaskResultDoesNotExist."""
+    """Return the task that a result id belongs to, by the id's prefix. Raises TaskResultDoesNotExist."""
     match = _ID.fullmatch(result_id) if isinstance(result_id, str) else None
     if match is not None and match[1] not in _tasks_by_prefix:
         _tasks_by_prefix.update({id_prefix_of(task): task for task in declared_tasks()})
@@ -209,7 +215,7 @@ def _task_of(result_id: object) -> Task:
 
 
 def setup(registry: ActorRegistry) -> None:
-    """The setup function that hosts the project's tasks, as in `MemoryNode(actors=[setup])`."""
+    """Register the project's Django tasks on a node. Use it as a setup function: `MemoryNode(actors=[setup])`."""
     if not apps.ready:
         django.setup()
     backends = [backend for backend in task_backends.all() if isinstance(backend, Backend)]
@@ -229,6 +235,9 @@ def setup(registry: ActorRegistry) -> None:
 
 
 def _begin(node: FedNode) -> Stop | None:
-    """Log what is wrong with the settings, and feed the node from the outbox, if the project has one."""
+    """Log any problems with the settings, and start moving tasks from the project's outbox, if any, to the node.
+
+    Return the function that stops that, or None without an outbox.
+    """
     log_problems(node.threads)
     return feed(node) if uses_outbox() else None

@@ -32,7 +32,7 @@ _MAX_THREADS: Final = 1024
 
 
 def threads_for(loaded: LoadedConfig) -> int:
-    """Return the `blocking_threads` of `orbit_serve`: the user's value, or else enough for the tasks."""
+    """Return the number of `blocking_threads` for `orbit_serve`: the user's value, or else enough for the tasks."""
     threads = loaded.config.actor_system.blocking_threads
     if loaded.origins[_THREADS] == "default":
         with suppress(ImproperlyConfigured):  # the node's setup reports that
@@ -41,7 +41,7 @@ def threads_for(loaded: LoadedConfig) -> int:
 
 
 def enlarge_pools() -> None:
-    """Let this process's pools without a `max_size` grow on demand, as far as the tasks need."""
+    """Raise the size limit of each database connection pool without a `max_size`, as far as the tasks need."""
     for connection, options in _pools():
         if options.get("max_size") is None:
             with suppress(ImproperlyConfigured):  # Django raises it again if the database is used
@@ -71,7 +71,10 @@ def _problems(threads: int) -> Iterator[checks.CheckMessage]:
 
 
 def _check_transaction_mode() -> Iterator[checks.CheckMessage]:
-    """SQLite fails a deferred transaction at once if it reads, and then writes while a node writes."""
+    """Warn if the outbox is in SQLite with deferred transactions.
+
+    SQLite fails such a transaction at once if it reads, and then writes while a node writes.
+    """
     connection = outbox_connection()
     if connection is None or connection.vendor != "sqlite":
         return
@@ -85,7 +88,10 @@ def _check_transaction_mode() -> Iterator[checks.CheckMessage]:
 
 
 def _check_pools(threads: int) -> Iterator[checks.CheckMessage]:
-    """A task keeps its connection until it ends. Other tasks fail when they have waited for the pool's timeout."""
+    """Warn if a database connection pool is too small for the tasks that may run at once.
+
+    A task keeps its connection until it ends. Other tasks fail when they have waited for the pool's timeout.
+    """
     for connection, options in _pools():
         size = _size_in_node(connection, options)
         needed = _concurrency(unlimited=threads) + _outbox_connections(connection)
@@ -140,7 +146,11 @@ def _outbox_connections(connection: Any) -> int:
 
 
 def _concurrency(*, unlimited: int) -> int:
-    """Return how many tasks run at a time. unlimited: the number for all queues without a limit together."""
+    """Return how many tasks may run at a time, in all queues together.
+
+    Args:
+        unlimited: the number to assume for all queues without a limit together.
+    """
     limits = _limits()
     return sum(filter(None, limits)) + (unlimited if None in limits else 0)
 

@@ -1,7 +1,8 @@
-"""The numbers by which nodes claim rows, and how they reveal a node that is not in this node's cluster.
+"""Detects a node of another cluster that takes tasks from the same outbox, by the numbers with which nodes claim rows.
 
-A claim has 63 bits: a constant, a hash of the node's id, and a random part. The claims of release 0.6.0 are all random,
-which the constant tells. Only a warning depends on these parts.
+A claim has 63 bits: a constant, a hash of the node's id, and a random part. The constant and the hash are the node's
+*signature*. The claims of release 0.6.0 are wholly random, so they lack the constant. Only a warning depends on these
+parts.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _JOINING: Final = 5.0
 
 
 def new_claim(node_id: NodeId) -> int:
-    """Return the number for a node's next claim."""
+    """Return a new number with which a node claims rows of the outbox: its signature, followed by random bits."""
     return (_signature(node_id) << _BITS) + secrets.randbits(_BITS)
 
 
@@ -31,7 +32,7 @@ def _signature(node_id: NodeId) -> int:
 
 
 class Strangers:
-    """The nodes whose claims a node has seen, and that it does not know as members."""
+    """Tracks nodes that claim rows of the outbox, but are not known as members of this node's cluster."""
 
     def __init__(self, node_id: NodeId) -> None:
         self._members = {_signature(node_id)}
@@ -40,18 +41,21 @@ class Strangers:
 
     @property
     def has_suspects(self) -> bool:
-        """Whether `are_found` has anything to decide."""
+        """Whether an unknown node has claimed rows, so that `are_found` has something to decide."""
         return bool(self._suspects)
 
     def see(self, claims: Iterable[int], now: float) -> None:
-        """Note claims that have just been made."""
+        """Record the unknown nodes behind these fresh claims as suspects."""
         for claim in claims:
             signature = claim >> _BITS
             if signature >> _BITS == _CONSTANT and signature not in self._members:
                 self._suspects.setdefault(signature, now)
 
     def are_found(self, members: Iterable[NodeId], now: float) -> bool:
-        """Return whether a suspect has not become a member in time. Only its next claim makes it a suspect again."""
+        """Return whether a suspect has failed to become a member in time, and so belongs to another cluster.
+
+        Such a node is then forgotten, until its next claim makes it a suspect again.
+        """
         self._members.update(map(_signature, members))
         suspects = {signature: seen for signature, seen in self._suspects.items() if signature not in self._members}
         self._suspects = {signature: seen for signature, seen in suspects.items() if now - seen < _JOINING}

@@ -31,5 +31,5 @@ def _loaded_tasks() -> Iterator[Task]:
 
 
 def id_prefix_of(task: Task) -> str:
-    """Return how the ids of a task's results begin. Its path would not fit, since Django allows 63 characters."""
+    """Return the prefix of a task's result ids: a hash of its path, since Django allows an id only 63 characters."""
     return sha256(task.module_path.encode()).hexdigest()[:16]

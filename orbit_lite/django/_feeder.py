@@ -3,7 +3,7 @@
     claim the row  ->  start the run under the row's `result_id`  ->  delete the row
 
 A start has no effect if its run exists. So a node may be killed anywhere, and any node may repeat the steps. The claim
-only spares the other nodes that work: nothing but speed depends on its time, or on the nodes' clocks.
+only avoids duplicate work: nothing but speed depends on its duration, or on the nodes' clocks.
 
 The feeder polls, which works with every database, driver and pooler. It has a thread of its own, because Django's
 connections block.
@@ -60,12 +60,15 @@ _LOG_INTERVAL: Final = 60.0
 
 
 def feed(node: FedNode) -> Stop:
-    """See `Feeder`."""
+    """Start turning the rows of the outbox into runs on this node. Return the function that stops it."""
     return _Watchdog(node).stop
 
 
 class _Watchdog:
-    """Replaces a feeder whose connection is silent, as after a failover. Django cannot interrupt a statement."""
+    """Runs the outbox's feeder, and replaces it if its database connection hangs, as after a failover.
+
+    Django cannot interrupt a statement, so the old feeder's thread is left behind.
+    """
 
     def __init__(self, node: FedNode) -> None:
         self._node = node
@@ -94,7 +97,10 @@ class _Watchdog:
 
 
 class _OutboxFeeder:
-    """Its coroutines run in the node's event loop, and its other private methods on its thread."""
+    """Polls the outbox table on its own thread, and starts a run for each row.
+
+    Its coroutines run in the node's event loop, and its other private methods on that thread.
+    """
 
     def __init__(self, node: FedNode, loop: asyncio.AbstractEventLoop) -> None:
         self._node = node
@@ -172,7 +178,10 @@ class _OutboxFeeder:
             )
 
     def _ask_node(self) -> list[NodeId] | None:
-        """Return the cluster's members; None if the node takes no work. So a node whose loop is stuck claims no row."""
+        """Ask the event loop for the cluster's members. Return None if the node takes no work, or does not answer.
+
+        So a node whose loop is stuck claims no row.
+        """
         node = self._node
         answer: Future[list[NodeId] | None] = Future()
         self._loop.call_soon_threadsafe(lambda: answer.set_result(node.members() if node.takes_work() else None))
@@ -181,7 +190,7 @@ class _OutboxFeeder:
         return answer.result() if self._is_running and answer.done() else None
 
     async def _start(self, row: Row) -> Exception | None:
-        """Save a row's run, or return why that has failed."""
+        """Start the run for a row of the outbox. Return the exception if that fails, else None."""
         actor_type = name_in_cluster(row.backend, row.task_path)
         try:
             if not self._node.has_host(actor_type):
@@ -224,7 +233,7 @@ class _OutboxFeeder:
 
 
 def _identity_of(file: Path | None) -> tuple[int, int] | None:
-    """Return what tells a file from a later file with its name. Raises OSError."""
+    """Return a file's device and inode, which change when the file is replaced; None for None. Raises OSError."""
     if file is None:
         return None
     status = file.stat()
@@ -232,5 +241,5 @@ def _identity_of(file: Path | None) -> tuple[int, int] | None:
 
 
 def _is_passing(error: Exception) -> bool:
-    """Return whether the cluster is at fault, and not the row."""
+    """Return whether a run's start failed for a temporary reason in the cluster, rather than because of its row."""
     return isinstance(error, OrbitError) and error.retryable

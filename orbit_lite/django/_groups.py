@@ -16,7 +16,10 @@ __all__ = ["setup_jobs"]
 
 
 def declared_groups() -> dict[str, Jobs]:
-    """Import each application's `tasks`, and return its groups that have a job, by their names for `--actors`."""
+    """Import each application's `tasks` module, and return its non-empty `Jobs` groups by "module:name".
+
+    `--actors` takes the same names.
+    """
     autodiscover_modules("tasks")
     groups = {}
     for application in apps.get_app_configs():
@@ -28,7 +31,7 @@ def declared_groups() -> dict[str, Jobs]:
 
 
 def setup_jobs(registry: ActorRegistry) -> None:
-    """The setup function that hosts the `Jobs` in the `tasks.py` of each installed application."""
+    """Register the `Jobs` groups in each installed application's `tasks.py` on a node. Use it as a setup function."""
     if not apps.ready:
         django.setup()
     for group in declared_groups().values():

@@ -1,6 +1,6 @@
-"""Django's interface for tasks: `django.tasks` from Django 6, and the package django-tasks before.
+"""Imports Django's task API: from `django.tasks` on Django 6, and from the package django-tasks before.
 
-A library may use that package on Django 6, too. Its decorator takes the class of a task from the backend.
+A library may use that package on Django 6, too. That works: its decorator takes a task's class from the backend.
 """
 
 import django

@@ -23,7 +23,7 @@ def name_in_cluster(alias: str, name: str) -> str:
 
 
 class TaskOptions(NamedTuple):
-    """The options that a task can have for itself."""
+    """The options that can be set for a single task in the setting `TASKS`."""
 
     retries: int
     backoff: float
@@ -32,12 +32,12 @@ class TaskOptions(NamedTuple):
 
 
 class Options:
-    """The options of one backend. Raises ImproperlyConfigured.
+    """The validated options of one backend in the setting `TASKS`. Raises ImproperlyConfigured.
 
     Attributes:
-        of_tasks: by path, the options of the tasks that have their own.
-        limits: by Django's name of each queue, its concurrency.
-        workflows: by Django's name of each queue, the decorator for the workflow that runs in the queue.
+        of_tasks: the options of the tasks that have their own, by the task's module path.
+        limits: each queue's concurrency, by Django's name of the queue.
+        workflows: the decorator that declares a workflow in each queue, by Django's name of the queue.
     """
 
     def __init__(self, alias: str, queues: Collection[str], options: Mapping[str, Any]) -> None:

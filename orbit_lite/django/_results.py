@@ -1,4 +1,4 @@
-"""What is saved of a task's run, and the `TaskResult` that follows from it. Times are Unix milliseconds."""
+"""The saved data of a task's run, and its conversion to Django's `TaskResult`. Times are Unix milliseconds."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from orbit_lite.django._interface import Task, TaskError, TaskResult, TaskResult
 
 
 class Call(TypedDict):
-    """The argument of a run: what `enqueue` has got."""
+    """The arguments and options with which a task was enqueued. The task's run gets this as its only argument."""
 
     args: list[Any]
     kwargs: dict[str, Any]
@@ -29,7 +29,7 @@ class Call(TypedDict):
 
 
 class Attempt(TypedDict):
-    """One attempt at a task. The successful attempt is the result of its run."""
+    """The record of one attempt at a task. That of the successful attempt has the `value`, and is the run's result."""
 
     node: str
     began: int
@@ -37,7 +37,7 @@ class Attempt(TypedDict):
 
 
 class Report(TypedDict):
-    """What a node tells about a run."""
+    """The state of a task's run as a node reports it. The backend builds Django's `TaskResult` from it."""
 
     call: Call
     #: A value of `TaskResultStatus`.
@@ -50,12 +50,12 @@ class Report(TypedDict):
 
 
 def as_json(value: object) -> Any:
-    """Return a value as Django says that a task gets it. Raises TypeError or ValueError."""
+    """Return a value after a round trip through JSON, as Django's tasks require. Raises TypeError or ValueError."""
     return json.loads(json.dumps(normalize_json(_translated(value)), allow_nan=False))
 
 
 def _translated(value: object) -> object:
-    """Return a value with texts in place of its lazy translations."""
+    """Return a copy of a value in which Django's lazy translations are replaced by plain strings."""
     if isinstance(value, (list, tuple)):
         return [_translated(item) for item in value]
     if isinstance(value, Mapping):
@@ -64,12 +64,16 @@ def _translated(value: object) -> object:
 
 
 def error_of(class_path: str, traceback: str) -> dict[str, str]:
-    """Return an item of `Report.errors`."""
+    """Return the fields of a Django `TaskError` as a dict, for `Report.errors`."""
     return {"exception_class_path": class_path, "traceback": traceback}
 
 
 def result_of(task: Task, alias: str, result_id: str, report: Report) -> TaskResult:
-    """Return the result for a report. alias: that of the backend."""
+    """Build Django's `TaskResult` from the report of a task's run.
+
+    Args:
+        alias: the backend's name in the setting `TASKS`.
+    """
     call = report["call"]
     attempts = report["attempts"]
     result = TaskResult(
@@ -99,6 +103,6 @@ def _as_enqueued(task: Task, alias: str, call: Call) -> Task:
 
 
 def _moment(time: int) -> datetime:
-    """Return a time as `timezone.now()` would have."""
+    """Convert Unix milliseconds to a datetime that is aware or naive as `USE_TZ` demands."""
     moment = datetime.fromtimestamp(time / 1000, UTC)
     return moment if settings.USE_TZ else timezone.make_naive(moment, timezone.get_default_timezone())

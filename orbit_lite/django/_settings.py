@@ -1,4 +1,4 @@
-"""What a project's settings say about its backends and its database. This needs no package for tasks."""
+"""Reads a project's task backends and database from its settings. This works without Django's task API."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from django.utils.module_loading import import_string
 
 
 def our_backends() -> dict[str, bool]:
-    """Return by alias, for each of our backends or subclass of one, whether it has an outbox."""
+    """Return a dict from the alias of each orbit-lite backend in `TASKS` to whether that backend has an outbox.
+
+    Subclasses of these backends count, too.
+    """
     backends = {}
     for alias, entry in getattr(settings, "TASKS", {}).items():
         with suppress(AttributeError, AppRegistryNotReady, ImportError, KeyError):  # another backend, or a wrong entry
@@ -47,9 +50,10 @@ def sqlite_file(connection: Any) -> Path | None:
 
 
 def project_identity() -> str:
-    """Return what tells this project from others on the machine: its database, or else its module of settings.
+    """Return a text that distinguishes this project from others on the machine.
 
-    A folder would change with each deploy, and many projects call their settings `config.settings`.
+    It is the database's address, or else the name of the settings module. The project's folder would change with each
+    deploy, and many projects call their settings `config.settings`.
     """
     connection = outbox_connection() or connections[DEFAULT_DB_ALIAS]
     database = connection.settings_dict

@@ -1,4 +1,4 @@
-"""The statements on the table of `PendingTask`.
+"""The SQL statements on the outbox, which is the table of the model `PendingTask`.
 
 They are plain SQL, because the ORM would cost more than all else in an `enqueue` and in an idle node. A node opens no
 transaction, so it holds no lock while it is paused.
@@ -27,7 +27,7 @@ _in_memory_lock = threading.RLock()
 
 
 class Row(NamedTuple):
-    """See `PendingTask`."""
+    """A row of the outbox: a task that waits for its run to start. The model `PendingTask` describes the fields."""
 
     id: int
     result_id: str
@@ -42,7 +42,10 @@ _SELECT: Final = f"SELECT {', '.join(Row._fields)} FROM {_NAME}"
 
 
 class Table:
-    """The table, through this thread's connection. Raises ImproperlyConfigured; its methods raise Django's errors."""
+    """Reads and writes the outbox table through this thread's database connection.
+
+    The constructor raises ImproperlyConfigured if the project has no outbox. The methods raise Django's errors.
+    """
 
     def __init__(self) -> None:
         self.connection = outbox_connection()
@@ -66,27 +69,27 @@ class Table:
         )
 
     def find(self, result_id: str, alias: str) -> Row | None:
-        """Return the row of a result, if it is still there."""
+        """Return the row with this result id and backend, or None if the outbox no longer has it."""
         found = self._execute(f"{_SELECT} WHERE result_id = %s AND backend = %s", [result_id, alias])
         return Row(*found[0]) if found else None
 
     def seconds_until_due(self) -> float | None:
-        """Return the time until there is a row to claim, which is 0 if there is one; None if the table is empty."""
+        """Return the seconds until a row can be claimed: 0 if one is due, and None if the table is empty."""
         [(due,)] = self._execute(f"SELECT MIN(due) FROM {_NAME}")
         return None if due is None else max(0, int(due) - _time_in(0)) / 1000
 
     def claims_ending(self, earliest: float, latest: float) -> list[int]:
-        """Return some of the claims that expire between two times, which are seconds from now."""
+        """Return the numbers of some claims that expire between `earliest` and `latest` seconds from now."""
         window = f"due BETWEEN {_time_in(earliest)} AND {_time_in(latest)}"
         found = self._execute(f"SELECT claim FROM {_NAME} WHERE {window} AND failures = 0 LIMIT 200")
         return [claim for (claim,) in found]
 
     def claim(self, count: int, seconds: float, without: Collection[int], claim: int) -> list[Row]:
-        """Return at most `count` rows, which no other node gets for some seconds.
+        """Claim up to `count` rows that are due, so that no other node gets them for `seconds`, and return them.
 
         Args:
-            without: ids to leave alone.
-            claim: a new number; see `_claims`.
+            without: the ids of rows to leave alone.
+            claim: a new claim number, from `new_claim`.
         """
         now = _time_in(0)
         new = self._first_ids("due <= 0", count)
@@ -104,7 +107,7 @@ class Table:
         return sorted(rows, key=lambda row: ids.index(row.id))
 
     def postpone(self, ids: Collection[int], seconds: float, problem: str) -> None:
-        """Note why rows could not be started, and when to try again."""
+        """Record why the runs of these rows could not be started, and delay their next attempt by `seconds`."""
         self._execute(
             f"UPDATE {self._by_id} SET due = %s, failures = failures + 1, problem = %s WHERE {_among(ids)}",
             [_time_in(seconds), problem.encode("unicode_escape").decode()],  # any character set can hold that

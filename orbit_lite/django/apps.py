@@ -1,4 +1,4 @@
-"""The application."""
+"""The Django application `orbit_lite.django`, which registers the system check of the settings."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ class OrbitConfig(AppConfig):  # type: ignore[misc]  # Django ships no types
     label = "orbit_lite"
 
     def ready(self) -> None:
-        """Register the check. Django runs a backend's own checks only if the project has loaded its tasks by then."""
+        """Register the system check of the settings.
+
+        Django runs a backend's own checks only if the project has loaded its tasks by then.
+        """
         if our_backends():
             checks.register(_check_settings)
 

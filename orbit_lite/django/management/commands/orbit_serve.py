@@ -35,7 +35,7 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
     )
 
     def create_parser(self, prog_name: str, subcommand: str, **options: Any) -> ArgumentParser:
-        """Return a parser that leaves the options which Django does not know to `serve`."""
+        """Return an argument parser that passes all options unknown to Django on to `orbit-lite serve`."""
         parser: Any = super().create_parser(prog_name, subcommand, allow_abbrev=False, **options)
 
         def parse_args(args: Sequence[str]) -> Namespace:
@@ -103,6 +103,9 @@ def _setups(chosen: Sequence[str], *, groups: Collection[str], has_tasks: bool) 
 
 
 def _reaches_command() -> bool:
-    """Return whether a new process would reach this command. Django first loads settings and models, and may exit."""
+    """Start a trial process, and return whether it gets as far as this command.
+
+    Django first loads the settings and models, and exits if they are broken.
+    """
     trial = subprocess.run(own_command(), env=os.environ | {_TRIAL: "1"}, stdin=subprocess.DEVNULL, check=False)  # noqa: S603
     return trial.returncode == 0
