@@ -1,6 +1,7 @@
-"""Derive a converter from the fields of a dataclass and those of its message.
+"""Derive a converter between a dataclass and its protobuf message, so that nobody writes it field by field.
 
-Fields are paired by name, and their types say how they convert. A converter's class states only what differs:
+Fields are paired by name, and their types say how they convert. The message's field in a pair is called the *partner*.
+A converter's class states only the exceptions:
 
     class ActorViewConverter(Converter[ActorView, lite.ActorView]):
         idle = Field("idle_ms", MILLISECONDS)
@@ -45,13 +46,13 @@ _SCALARS: Final[Mapping[str, tuple[type, Callable[..., Any]]]] = {
 
 
 class Field(NamedTuple):
-    """How a field of the dataclass differs from its partner in the message.
+    """A rule for converting one field of a dataclass, where its name and type do not say enough.
 
     Attributes:
-        name: the partner's name, if it is another one.
-        form: converts the value, or each item of a list. None: the two types decide.
-        longest: the most characters in a text that is read.
-        most: the most items in a map, or in a list of plain texts, that is read.
+        name: the name of the message's field, if it differs from the name in the dataclass.
+        form: converts the value, or each item of a list. If None, the types of the two fields select the conversion.
+        longest: the most characters that a received text may have.
+        most: the most items that a received map, or a received list of plain texts, may have.
     """
 
     name: str = ""
@@ -61,12 +62,12 @@ class Field(NamedTuple):
 
 
 class Custom(NamedTuple):
-    """A field of the dataclass that is converted by hand, and may have any number of partners.
+    """A rule that converts one field of a dataclass by hand, to and from any number of the message's fields.
 
     Attributes:
-        names: the partners.
-        write: returns their values, in that order. It is not called for None.
-        read: returns the field's value from the message's raw state.
+        names: the names of the message's fields.
+        write: returns the values of those fields, in the same order. It is not called for None.
+        read: returns the value for the dataclass from the message's raw state.
     """
 
     names: Sequence[str]
@@ -75,13 +76,14 @@ class Custom(NamedTuple):
 
 
 class Pairing:
-    """The paired fields of the dataclass `kind` and a message class. Raises TypeError if they do not fit.
+    """Converts between a dataclass and a message class by pairing their fields. Raises TypeError if they do not match.
 
     Args:
-        rules: what differs, by the name of the dataclass's field.
-        unused: the message's fields that need no partner.
-        checked: the message's field that is at fault when the dataclass raises ParseError.
-        text: the form of all texts that have no form of their own.
+        kind: the dataclass.
+        rules: the exceptions to pairing by name and type, by the name of the dataclass's field.
+        unused: the message's fields that need no counterpart in the dataclass.
+        checked: the message's field to name in the error when the dataclass's constructor raises ParseError.
+        text: the conversion for all text fields that have no `form` in their rule.
     """
 
     def __init__(
@@ -119,7 +121,7 @@ class Pairing:
             raise TypeError(f"{message.__name__}.{min(left)} has no partner in the dataclass {kind.__name__}")
 
     def write(self, value: Any) -> Any:
-        """Return the message. None leaves a field unset. Raises ConversionError."""
+        """Convert a dataclass instance to its message, where None leaves a field unset. Raises ConversionError."""
         values = {}
         for name, partner, write in self._writers:
             if (part := getattr(value, name)) is not None:
@@ -130,9 +132,13 @@ class Pairing:
         return self._message(**values)
 
     def read(self, proto: Any, context: Fields | None = None) -> Any:
-        """Return the value. Raises ConversionError with the path of the field, or what a form raises.
+        """Convert a message to an instance of the dataclass.
 
-        context: more entries for the state that `Custom` rules read.
+        Args:
+            context: further entries for the raw state that `Custom` rules read.
+
+        Raises:
+            ConversionError: a field is invalid; the error has its path. A field's `Form` may raise other errors.
         """
         state = self._unset | raw_state(proto) if type(proto) is self._message else presence.fields(proto)
         if context is not None:
@@ -147,10 +153,11 @@ class Pairing:
 
 
 class Converter(Generic[_Value, _Message]):
-    """Converts a dataclass to its message and back, also wherever the two are fields of others.
+    """The base of converters between a dataclass and its message.
 
-    A subclass has the rules of its `Pairing` as attributes, and the options as class keywords. It may extend both
-    methods, or replace them.
+    A subclass declares its `Field` and `Custom` rules as class attributes, and the other arguments of `Pairing` as
+    class keywords. It may extend or replace `to_proto` and `from_proto`. Other converters use the subclass
+    automatically for fields that have its two types.
     """
 
     _pairing: ClassVar[Callable[[], Pairing]]
@@ -167,12 +174,12 @@ class Converter(Generic[_Value, _Message]):
 
     @classmethod
     def to_proto(cls, value: _Value) -> _Message:
-        """Return the message. Raises ConversionError for a value that the wire cannot carry."""
+        """Convert a domain value to its message. Raises ConversionError for a value that the wire cannot carry."""
         return cls._pairing().write(value)  # type: ignore[no-any-return]  # a _Message
 
     @classmethod
     def from_proto(cls, proto: _Message) -> _Value:
-        """Return the value. Raises ConversionError with the path of the invalid field."""
+        """Convert a message to its domain value. Raises ConversionError with the path of the invalid field."""
         return cls._pairing().read(proto)  # type: ignore[no-any-return]  # a _Value
 
 
@@ -185,7 +192,14 @@ def _read_custom(rule: Custom, state: Fields, name: str) -> Any:
 
 
 def _pair(place: str, hint: Any, partner: FieldPlan, rule: Field, text: Form | None) -> tuple[_Reader, _Writer | None]:
-    """Return the reader and the writer of the field at `place`. A value without a writer travels as it is."""
+    """Return the functions that read and write one field. The writer is None if the value needs no conversion.
+
+    Args:
+        place: the field's name with its dataclass, for errors.
+        hint: the field's type in the dataclass.
+        partner: the corresponding field of the message.
+        text: the conversion for a text field whose rule has no `form`.
+    """
     if partner.label is Label.MAP:
         return _map_reader(place, hint, partner, rule), dict
     is_list, is_optional = partner.label is Label.REPEATED, type(None) in get_args(hint)
@@ -208,7 +222,7 @@ def _pair(place: str, hint: Any, partner: FieldPlan, rule: Field, text: Form | N
 
 
 def _form_for(place: str, hint: Any, partner: FieldPlan) -> Form | None:
-    """Return the form that two types have by default; None if they are the same."""
+    """Return the default conversion between a dataclass's type and a message's field, or None for equal types."""
     carrier = partner.cls or _SCALARS[partner.kind][0]
     if hint is not carrier and (hint, carrier) not in FORMS:  # its converter may not be loaded yet
         for name in (package := sys.modules["orbit_lite.converters"]).__all__:
@@ -239,7 +253,11 @@ def _scalar_reader(partner: FieldPlan, rule: Field, form: Form | None) -> _Reade
 
 
 def _pair_lists(collect: Any, partner: FieldPlan, rule: Field, form: Form | None) -> tuple[_Reader, _Writer]:
-    """Return the reader and the writer of a repeated field. collect: the dataclass's kind of collection."""
+    """Return the functions that read and write a repeated field.
+
+    Args:
+        collect: the class of the collection in the dataclass, such as tuple.
+    """
     if form is None and partner.kind == "string":
         return lambda state, name: collect(presence.texts(state, name, most=rule.most, longest=rule.longest)), list
     if form is not None and partner.kind == "message":
@@ -255,7 +273,7 @@ def _read_item(read: _Reader, item: object) -> Any:
 
 
 def write_items(name: str, write: _Writer, items: Collection[object]) -> list[Any]:
-    """Return the items for the repeated field `name`. Errors name the item's position."""
+    """Convert each item for the repeated field `name` by `write`. An error's path has the item's position."""
     return [inside(f"{name}[{position}]", write, item) for position, item in enumerate(items)]
 
 

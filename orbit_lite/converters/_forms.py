@@ -1,4 +1,4 @@
-"""The forms in which values travel in fields of another type, such as a node id as text."""
+"""Conversions for values that a message holds in a field of another type, such as a node id as text."""
 
 from __future__ import annotations
 
@@ -18,19 +18,24 @@ _LONGEST = 1e15
 
 
 class Form(NamedTuple):
-    """Converts a value for a field of a message, and back."""
+    """A pair of functions that convert one value.
+
+    Attributes:
+        write: converts a domain value to the value of a message's field.
+        read: converts the field's value back.
+    """
 
     write: Callable[[Any], Any]
     read: Callable[[Any], Any]
 
 
 def to_ms(seconds: float) -> int:
-    """Return whole milliseconds, within the range of the message's field."""
+    """Convert seconds to whole milliseconds. A negative duration becomes 0, and a huge duration is capped."""
     return round(min(max(0.0, seconds), _LONGEST) * 1000)
 
 
 def node_id_from_text(value: str, field: str = "") -> NodeId:
-    """Read any form that peers send, see `NodeId.parse`; errors name `field`."""
+    """Parse a node id in any text form that `NodeId.parse` accepts. Raises ConversionError for the field `field`."""
     if not value:
         raise ConversionError(field, "missing")
     try:
@@ -40,23 +45,30 @@ def node_id_from_text(value: str, field: str = "") -> NodeId:
 
 
 def quoted(limit: int = QUOTE_LIMIT) -> Form:
-    """Return the form of a text that is cut, and made safe for a terminal, when it is read."""
+    """Return a conversion that cuts a received text to `limit` characters, and makes it safe for a terminal."""
     return Form(str, partial(quote, limit=limit))
 
 
 def enum_form(kind: Any, carrier: Any) -> Form:
-    """Return the form of an enum whose values are the numbers of `carrier`. An unknown number is an error."""
+    """Return the conversion between a Python enum and a protobuf enum with the same numbers.
+
+    Reading an unknown number raises ConversionError.
+
+    Args:
+        kind: the Python enum.
+        carrier: the protobuf enum.
+    """
     members = {member.value: member for member in kind}
     return Form(lambda member: carrier(member.value), lambda number: enum_number({"": number}, "", members))
 
 
 #: Seconds here, milliseconds on the wire.
 MILLISECONDS: Final = Form(to_ms, lambda milliseconds: milliseconds / 1000)
-#: A node id as text. Unlike the default form, these raise ParseError. In the second, the empty text stands for None.
+#: A node id as text. Unlike the default form, both raise ParseError. NODE_OR_NONE reads the empty text as None.
 NODE: Final = Form(str, NodeId.parse)
 NODE_OR_NONE: Final = Form(str, lambda text: NodeId.parse(text) if text else None)
 
-#: The types of a value and of a message's field → their default form. Each `Converter` adds its own.
+#: The default conversions, by the domain type and the type of the message's field. Each `Converter` adds itself.
 FORMS: Final[dict[tuple[Any, Any], Form]] = {
     (AddressableReference, str): Form(actor_to_text, partial(domain, "", actor_from_text)),
     (NodeId, str): Form(str, node_id_from_text),

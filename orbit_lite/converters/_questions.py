@@ -1,6 +1,6 @@
-"""Convert the questions of model/_rows.py and their pages to messages, and back.
+"""Convert queries to the store (the *questions* of model/_rows.py) and their pages of results to messages, and back.
 
-One message has the fields of all questions under their own names. So a new question needs no code here.
+One message, StoreQuestion, has the fields of all questions under the same names. So a new question needs no code here.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def _pairing(kind: str) -> Pairing:
 
 
 def question_to_proto(question: Question) -> lite.StoreQuestion:
-    """Return the message for any question."""
+    """Convert a query of any kind to a StoreQuestion, whose `kind` is the name of the query's class."""
     kind = type(question).__name__
     proto: lite.StoreQuestion = _pairing(kind).write(question)
     proto.kind = kind
@@ -50,7 +50,7 @@ def question_to_proto(question: Question) -> lite.StoreQuestion:
 
 
 def question_from_proto(proto: lite.StoreQuestion) -> Question:
-    """Raises ParseError, also for a question of a newer release."""
+    """Convert a StoreQuestion to its query. Raises ParseError if it is invalid, or only a newer release knows it."""
     if proto.kind not in _KINDS or vars(proto).get("_unknown_fields"):
         raise ParseError(f"this node does not know the question {quote(proto.kind)!r} in this form: upgrade it")
     question: Question = _pairing(proto.kind).read(proto)
@@ -58,7 +58,7 @@ def question_from_proto(proto: lite.StoreQuestion) -> Question:
 
 
 def page_to_proto(page: Page) -> lite.StorePage:
-    """Return the message for any page."""
+    """Convert a page of rows or of actors to a StorePage."""
     if isinstance(page, RowPage):
         return lite.StorePage([lite.StoreItem(*row) for row in page.rows], page.has_more, page.version, page.count)
     items = [
@@ -71,7 +71,7 @@ def page_to_proto(page: Page) -> lite.StorePage:
 
 
 def page_from_proto(proto: lite.StorePage) -> Page:
-    """Raises ParseError."""
+    """Convert a StorePage to a page of rows if it has a version, or else of actors. Raises ParseError."""
     if proto.version is not None:
         return RowPage(proto.version, proto.count, [(item.key, item.value) for item in proto.items], proto.has_more)
     actors = [

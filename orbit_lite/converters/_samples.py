@@ -1,4 +1,4 @@
-"""Convert the values of metrics (orbit.lite.Sample)."""
+"""Convert samples of metrics to messages (orbit.lite.Sample), and back."""
 
 from __future__ import annotations
 

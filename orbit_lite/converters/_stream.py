@@ -1,10 +1,10 @@
-"""Write and read the messages of an actor stream as bytes, as `actors` does for `orbit.lite.Actors`.
+"""A fast path that encodes and decodes the usual messages of an actor stream (MessageProto) directly as bytes.
 
 Most bytes of a MessageProto repeat from call to call: its *route* (source and target) and its *names* (actor and
 method). The converters handle each route and each pair of names once, and the results are cached. Only the id and the
 JSON text are handled here. A message of any other shape goes through the converters as a whole.
 
-tests/converters/test_stream.py compares both paths.
+actors.py does the same for `orbit.lite.Actors`. tests/converters/test_stream.py compares this path with the converters.
 """
 
 from __future__ import annotations
@@ -52,12 +52,12 @@ _UNUSUAL = (IndexError, ValueError, Fault, SerializationError)
 
 
 def write_route(source: NodeId | None, target: Target | None) -> bytes:
-    """Return the fields `source` and `target`."""
+    """Return the encoded fields `source` and `target` of a MessageProto."""
     return _convert(Message(0, InfoRequest(), source, target)).removesuffix(_INFO_REQUEST)
 
 
 def write_content(content: Content, attempts: int = 0) -> bytes:
-    """Return the fields `content` and `attempts`. Raises SerializationError and ParseError, as the converters do."""
+    """Return the encoded fields `content` and `attempts` of a MessageProto. Raises SerializationError, ParseError."""
     if FAST and not attempts:
         try:
             if type(content) is InvocationResponse and content.value:
@@ -71,7 +71,11 @@ def write_content(content: Content, attempts: int = 0) -> bytes:
 
 
 def with_id(message_id: int, fields: bytes) -> bytes:
-    """Return a whole message. fields: from `write_route` and `write_content`, in this order."""
+    """Return a whole encoded MessageProto: its id, followed by its other fields.
+
+    Args:
+        fields: the results of `write_route` and `write_content`, joined in this order.
+    """
     return b"\x08" + varint(message_id % (1 << 64)) + fields if message_id else fields
 
 
@@ -97,9 +101,10 @@ def _field(tag: int, value: bytes) -> bytes:
 
 
 def read_request(data: bytes) -> tuple[int, InvocationRequest, NodeId | None, Target | None] | None:
-    """Return id, request, source and target of a usual invocation, which nobody has forwarded.
+    """Decode a MessageProto that holds an ordinary invocation, which no node has forwarded.
 
-    Return None for any other bytes: they need the converters.
+    Returns:
+        The message's id, the request, the source and the target. None for any other bytes, which need the converters.
     """
     if not FAST:
         return None
@@ -114,7 +119,11 @@ def read_request(data: bytes) -> tuple[int, InvocationRequest, NodeId | None, Ta
 
 
 def read_response(data: bytes) -> tuple[int, str] | None:
-    """Return id and JSON text of a usual result. Return None for any other bytes: they need the converters."""
+    """Decode a MessageProto that holds an ordinary result.
+
+    Returns:
+        The message's id and the result's JSON text. None for any other bytes, which need the converters.
+    """
     if not FAST:
         return None
     try:
@@ -125,7 +134,14 @@ def read_response(data: bytes) -> tuple[int, str] | None:
 
 
 def _open(data: bytes, kind: int) -> tuple[int, Message, int]:
-    """Return a message's id, its route, and where the fields of its content begin. kind: the content's tag."""
+    """Read the start of a MessageProto. Raises ValueError unless it has the usual shape.
+
+    Args:
+        kind: the tag that the content must have: that of a request, or of a response.
+
+    Returns:
+        The id, a Message with the source and the target, and the position of the content's first field.
+    """
     if data[0] != _ID:
         raise ValueError("the id is not the first field")
     message_id = data[1]
@@ -138,7 +154,10 @@ def _open(data: bytes, kind: int) -> tuple[int, Message, int]:
 
 
 def _skip_short(data: bytes, position: int, *tags: int) -> int:
-    """Return the position after these optional fields. Only short fields count, which bounds the caches."""
+    """Skip the fields with these tags, if they are there, and return the next position.
+
+    A field of 128 bytes or more is not skipped. This bounds the size of the caches' keys.
+    """
     for tag in tags:
         if data[position] == tag and data[position + 1] < 128:
             position += 2 + data[position + 1]
@@ -146,7 +165,7 @@ def _skip_short(data: bytes, position: int, *tags: int) -> int:
 
 
 def _enter_last(data: bytes, position: int, tag: int) -> int:
-    """Return where the value of a field begins. Raises ValueError unless it has this tag and ends the data."""
+    """Return where the value of the field at `position` begins. Raises ValueError unless it has `tag` and is last."""
     size = data[position + 1]
     start = position + 2
     if size > 127:

@@ -1,7 +1,7 @@
-"""Write and read actor calls as the messages of `orbit.lite.Actors`.
+"""Encode and decode actor calls directly as the bytes of `orbit.lite.Actors`' messages, for speed.
 
-Messages stay bytes here, so a node that passes a call on can append fields: protobuf takes the last value of a field
-that occurs twice. The names of actor and method come first and are the same for each call, so they are encoded once.
+Messages stay bytes here, so a node that forwards a call can simply append fields: protobuf takes the last value of a
+field that occurs twice. The names of actor and method come first and repeat in each call, so they are encoded once.
 """
 
 from __future__ import annotations
@@ -53,13 +53,13 @@ _FORWARDS_TAG, _CALL_ID_TAG = _FORWARDS[0], _CALL_ID[0]
 _ARRAY = re.compile(rb"\x32[\x01-\x7f]\[").search
 #: The first byte of a scheduled call's id.
 _RECORDED = ord("@")
-#: Follows the key in the id of a step's call, which the method must get.
+#: The byte after the key in the id of a step's call. The method must receive that key, so the fast path refuses it.
 _OF_STEP = ord("/")
 #: For speed: tag and length of a short field, by length. Both are ASCII, so a field of ASCII text is text as a whole.
 _SHORT_ARGUMENTS, _SHORT_CALL_ID, _SHORT_VALUE = (
     tuple(tag.decode() + chr(size) for size in range(128)) for tag in (_ARGUMENTS, _CALL_ID, _VALUE)
 )
-#: The same for a response that is only a short value, by the length of the whole.
+#: The first two bytes of a response that has only a short value, by the length of the whole response.
 _SHORT_RESPONSE = (None, None, *(head.encode() for head in _SHORT_VALUE))
 _KEYS: dict[str, type[StringKey | Int64Key | Int32Key]] = {
     "key": StringKey,
@@ -70,13 +70,13 @@ _ATTEMPTS = {attempt.value: attempt for attempt in Attempt}
 #: How many pairs of actor and method are cached. Pairs from peers are cached only from messages up to _SHORT bytes.
 _REMEMBERED = REMEMBERED_ACTORS
 _SHORT = 200
-#: The bytes that name an actor and a method at the start of a message → both.
+#: The cache of actors and methods, by the bytes that name them at the start of a message.
 _KNOWN: dict[bytes, tuple[AddressableReference, str]] = {}
 
 
 @dataclass(eq=False, repr=False)
 class _Call(codec.Message):
-    """InvokeRequest with its arguments as UTF-8 bytes: a single character can make a str four times as large."""
+    """An InvokeRequest whose arguments stay UTF-8 bytes. In a str, one character can quadruple the memory needed."""
 
     type: str = betterproto.string_field(1)
     key: str = betterproto.string_field(2, group="id")
@@ -89,7 +89,7 @@ class _Call(codec.Message):
     attempt: int = betterproto.uint32_field(9)
 
 
-# As in orbit.lite: to import all of its classes would take a client longer than its first call.
+# Copies of two messages of orbit.lite. Importing that whole module would take a client longer than its first call.
 @dataclass(eq=False, repr=False)
 class ActorHome(codec.Message):
     node_id: str = betterproto.string_field(1)
@@ -106,7 +106,7 @@ _decoder_of = lru_cache(codec.decoder_of)
 
 
 def write_call(reference: AddressableReference, method: str, arguments: JsonText, call_id: str = "") -> bytes:
-    """Return an InvokeRequest. Raises SerializationError for text without a UTF-8 form."""
+    """Return the encoded InvokeRequest for a call. Raises SerializationError for text without a UTF-8 form."""
     if FAST and type(arguments) is str and len(arguments) < 128 and len(call_id) < 128:
         fields = f"{_SHORT_ARGUMENTS[len(arguments)]}{arguments}{call_id and _SHORT_CALL_ID[len(call_id)]}{call_id}"
         if fields.isascii():
@@ -116,17 +116,17 @@ def write_call(reference: AddressableReference, method: str, arguments: JsonText
 
 
 def with_attempt(call: bytes, attempt: Attempt) -> bytes:
-    """Return the InvokeRequest for another attempt of the call."""
+    """Return an encoded InvokeRequest with its field `attempt` set, which a resent call needs."""
     return call + _ATTEMPT + varint(attempt)
 
 
 def with_forwards(call: bytes, forwards: int) -> bytes:
-    """Return the InvokeRequest with the number of times that nodes have passed it on."""
+    """Return an encoded InvokeRequest with its field `forwards` set: how often nodes have forwarded the call."""
     return call + _FORWARDS + varint(forwards)
 
 
 def read_call(data: bytes) -> tuple[InvocationRequest, int]:
-    """Return the call in an InvokeRequest, and how often it was passed on. Raises SerializationError."""
+    """Decode an InvokeRequest. Return the call, and how often nodes have forwarded it. Raises SerializationError."""
     short = read_short(data)
     if short is None:
         return _read_any(data)
@@ -135,11 +135,14 @@ def read_call(data: bytes) -> tuple[InvocationRequest, int]:
 
 
 def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int] | None:
-    """Return the call as `read_call` does: actor, method, arguments, id, and how often it was passed on.
+    """Decode a short InvokeRequest whose actor and method are cached. This is the fast path of `read_call`.
 
-    Fast path: it reads short messages of `write_call` whose actor and method are cached. It returns None for all
-    others, and for calls that only nodes may make. The names end where arguments seem to begin. A wrong
-    guess is harmless: it matches no cached names.
+    The function guesses that the names of actor and method end at the first bytes that look like arguments. A wrong
+    guess is harmless, because it matches no cached names.
+
+    Returns:
+        The actor, the method, the arguments, the call's id, and how often nodes have forwarded the call. None for all
+        other messages, and for calls that only nodes may make.
     """
     if (found := _ARRAY(data, 0, _SHORT)) is None or (names := _KNOWN.get(data[: (at := found.start())])) is None:
         return None
@@ -180,7 +183,7 @@ def _read_any(data: bytes) -> tuple[InvocationRequest, int]:
 
 
 def write_result(value: JsonText) -> bytes:
-    """Return an InvokeResponse."""
+    """Return the encoded InvokeResponse for a result's JSON text."""
     if FAST and type(value) is str and len(value) < 128 and value.isascii():
         return (_SHORT_VALUE[len(value)] + value).encode()
     return _field(_VALUE, value)
@@ -188,14 +191,18 @@ def write_result(value: JsonText) -> bytes:
 
 @lru_cache(_REMEMBERED)
 def home_field(node_id: NodeId, url: str) -> bytes:
-    """Return the field `home` of an InvokeResponse. Append it to a response, and it replaces any earlier home."""
+    """Return the encoded field `home` of an InvokeResponse, which names the node that hosts the actor.
+
+    If you append the field to a response, it replaces any earlier `home`.
+    """
     return codec.encode(InvokeResponse(home=ActorHome(str(node_id), url)))
 
 
 def read_result(data: bytes) -> tuple[str, tuple[str, str] | None]:
-    """Return the JSON text of an InvokeResponse, and the actor's home (node id, URL) or None.
+    """Decode an InvokeResponse. Raises SerializationError.
 
-    Raises SerializationError.
+    Returns:
+        The result's JSON text, and the id and URL of the node that hosts the actor, or None if the response has none.
     """
     if FAST and len(data) < 130 and data[:2] == _SHORT_RESPONSE[len(data)] and data.isascii():
         return data[2:].decode(), None  # a short value, and nothing else

@@ -1,15 +1,16 @@
 """Convert Raft commands to the JSON text of Orbit-RS's wire, or to bytes, and back.
 
-The text is the one that serde derives for Orbit-RS's enum: `"HeartBeat"`, or an object with the variant as its only
-name. The field order is fixed, without white space or escapes for Unicode. Orbit-RS has a second dialect, in which node
-ids are plain strings; we read both and write the first. Like serde, we ignore unknown fields of a known object.
+The text is what serde derives for Orbit-RS's enum: `"HeartBeat"`, or an object whose only name is the variant. The
+field order is fixed, and there is no white space and no escape for Unicode. Orbit-RS has a second dialect, in which
+node ids are plain strings; we read both and write the first. Like serde, we ignore unknown fields of a known object.
 
 The variant `Lite` is our own; Orbit-RS refuses it. Unknown fields in it are errors: all replicas must understand an
 entry in the same way, so a node that is too old for an entry must stop rather than guess.
 
-Anything else is an error, never a heartbeat: a misread log entry would make replicas differ for good.
+Any other text is an error, and is never read as a heartbeat: a misread log entry would make replicas differ for good.
 
-The store, backups and the streams between members have commands as bytes: ours without base64, others as their text.
+The store, backups and the streams between members hold commands as bytes. A `Lite` command has a binary form there,
+without base64. Other commands keep their JSON text.
 """
 
 from __future__ import annotations
@@ -176,7 +177,7 @@ def dump_command(command: RaftCommand) -> bytes:
     return _head(command.kind, command.client, command.seq, command.since) + command.data
 
 
-@lru_cache(16)  # without a session, all commands of a machine have the same
+@lru_cache(16)  # without a session, all commands of a state machine have the same head
 def _head(kind: str, client: str, seq: int, since: int) -> bytes:
     name = client.encode("utf-8", "surrogatepass")
     if kind not in _NUMBERS:
@@ -187,9 +188,10 @@ def _head(kind: str, client: str, seq: int, since: int) -> bytes:
 
 
 def load_command(data: bytes) -> RaftCommand:
-    """Parse what `dump_command` returned. Raises OrbitError, struct.error or ValueError for anything else.
+    """Parse the bytes that `dump_command` returned. Raises OrbitError, struct.error or ValueError for other bytes.
 
-    The first letter is the version of the form. Check the checksum first: an unknown letter raises ConfigurationError.
+    The first letter identifies the format. An unknown letter raises ConfigurationError, as the sign of a newer release.
+    So the caller must verify its checksum first, or damage would be reported as a newer format.
     """
     letter = data[:1]
     if letter == b"M":

@@ -28,7 +28,7 @@ def dump_json(name: str, value: Json) -> str:
 
 
 def load_json(name: str, text: str) -> Json:
-    """Read JSON text; the last of repeated names in an object counts. Raises ConversionError for the field `name`."""
+    """Parse JSON text; for a repeated name, the last value wins. Raises ConversionError for the field `name`."""
     return _load(name, text, dict)
 
 

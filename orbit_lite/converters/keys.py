@@ -39,7 +39,7 @@ KeyKinds: TypeAlias = Callable[[str], KeyKind]
 
 
 def always_string(addressable_type: str) -> KeyKind:
-    """Return STRING for every type: the KeyKinds of a receiver that does not know the types."""
+    """Return KeyKind.STRING for every actor type. This is the default for a receiver that does not know the types."""
     return KeyKind.STRING
 
 
@@ -111,7 +111,13 @@ class ReferenceTextConverter:
         type_field: str = "actor_type",
         key_field: str = "actor_key",
     ) -> AddressableReference:
-        """Read the pair of texts. type_field, key_field: the names of the two fields in errors."""
+        """Return the actor that a type and a key in text form stand for. Raises ConversionError.
+
+        Args:
+            key_kinds: returns the kind of key that an actor type has.
+            type_field: the name of the type's field, for errors.
+            key_field: the name of the key's field, for errors.
+        """
         if not type_text:
             raise ConversionError(type_field, "missing")
         key = domain(key_field, Key.parse, key_text, key_kinds(type_text))

@@ -53,7 +53,7 @@ class InvocationReasonConverter:
 
 
 class MessageTargetConverter:
-    """Target ⇄ MessageTargetProto. An empty path is an error."""
+    """Target ⇄ MessageTargetProto. A routed target without any node in its path is an error."""
 
     @staticmethod
     def to_proto(value: Target) -> shared.MessageTargetProto:

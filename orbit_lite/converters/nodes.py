@@ -28,7 +28,7 @@ __all__ = [
 ]
 
 
-#: Limits for a node's description of itself, because nodes store it and pass it on. More is an error.
+#: Limits for a node's description of itself, because other nodes store and forward it. More is an error.
 _MOST_TYPES, _LONGEST_TYPE = 1000, 255
 _MOST_TAGS, _LONGEST_TAG = 100, 1000
 _LONGEST_URL = 500
@@ -56,7 +56,7 @@ class NodeIdConverter(Converter[NodeId, NodeIdProto]):
 
     @staticmethod
     def from_text(value: str, field: str = "node_id") -> NodeId:
-        """Read any form that peers send, see `NodeId.parse`; errors name `field`."""
+        """Parse a node id in any text form that `NodeId.parse` accepts. Raises ConversionError for `field`."""
         return node_id_from_text(value, field)
 
 
@@ -64,7 +64,7 @@ _STATUSES = {status.value: status for status in NodeStatus}
 
 
 class NodeStatusConverter:
-    """NodeStatus ⇄ NodeStatusProto. An unknown number is an error: the node may not be ACTIVE."""
+    """NodeStatus ⇄ NodeStatusProto. An unknown number is an error, since it would be unsafe to assume ACTIVE."""
 
     @staticmethod
     def to_proto(value: NodeStatus) -> NodeStatusProto:
@@ -91,7 +91,7 @@ class AddressableLeaseConverter(Converter[AddressableLease, AddressableLeaseProt
 
 
 class NodeInfoConverter(Converter[NodeInfo, NodeInfoProto], checked="port"):
-    """NodeInfo ⇄ NodeInfoProto. Id and capabilities are required; another node's lease is an error."""
+    """NodeInfo ⇄ NodeInfoProto. The id and the capabilities are required, and a lease must belong to this node."""
 
     url = Field(longest=_LONGEST_URL)
 
@@ -114,5 +114,5 @@ def _check_lease(node_id: NodeId, lease: NodeLease | None) -> None:
 
 
 def node_id_in(state: Fields, name: str) -> NodeId:
-    """Return the node id in a field of text. Raises ConversionError."""
+    """Return the node id that a message's string field `name` holds as text. Raises ConversionError."""
     return NodeIdConverter.from_text(text(state, name), name)

@@ -1,4 +1,4 @@
-"""Convert what nodes and clients tell each other about transactions (orbit.lite.Transactions, TransactionPeer)."""
+"""Convert the transaction messages of nodes and clients (orbit.lite.Transactions, TransactionPeer)."""
 
 from __future__ import annotations
 
@@ -41,8 +41,9 @@ __all__ = [
 #: Most characters of a transaction's id.
 MAX_ID = LONGEST_ID
 
-#: lock, turn, and the numbers of the change's `Extent`. Then come home, flaw and the extent's problem, the change if
-#: there is one, and a checksum: the coordinator does not read the change, and no member could apply a damaged one.
+#: The head of a packed `Held`: lock, turn, and the numbers of the change's `Extent`. After the head come three texts
+#: (home, flaw and the extent's problem), the change if there is one, and a checksum. The checksum is needed because the
+#: coordinator copies the change into the log unread, and no member could apply a damaged change.
 _HELD = struct.Struct("<5Q?")
 _CHANGE = Form(
     lambda change: change_to_proto(change, actor_to_text(change.actor)),
@@ -61,7 +62,7 @@ class TransactionContextConverter(Converter[TransactionContext, lite.Transaction
 
 
 class TransactedCallConverter:
-    """InvocationRequest with a transaction, and how often it was passed on ⇄ TransactedCall."""
+    """Converts a call in a transaction, with its count of forwards, to and from a TransactedCall."""
 
     @staticmethod
     def to_proto(value: InvocationRequest, forwards: int = 0) -> lite.TransactedCall:
@@ -92,7 +93,12 @@ class TransactedCallConverter:
 
 
 class ClientRequests:
-    """Writes a client's requests to one node. client, reads_fixed: as in its AttendResponse."""
+    """Encodes the transaction requests that a client sends to one node, directly as bytes.
+
+    Args:
+        client: the number by which the node knows this client, from its AttendResponse.
+        reads_fixed: whether the node knows the fixed-width fields `fixed_client` and `fixed_since`.
+    """
 
     def __init__(self, client: int, *, reads_fixed: bool) -> None:
         self._long: Callable[[int], bytes] = struct.Struct("<Q").pack if reads_fixed else varint
@@ -100,31 +106,43 @@ class ClientRequests:
         self._in_call, self._in_commit = in_call + self._long(client), in_commit + self._long(client)
 
     def call(self, call: bytes, number: int) -> bytes:
-        """Return a TransactedCall. call: from `write_call`."""
+        """Return an encoded TransactedCall for a transaction's attempt that has already begun.
+
+        Args:
+            call: the encoded InvokeRequest, from `write_call`.
+            number: identifies the attempt among the attempts of this client.
+        """
         return b"\x12%b%b\x20%b%b" % (varint(len(call)), call, varint(number), self._in_call)
 
     def first_call(self, call: bytes, number: int, id: str, since: int) -> bytes:
-        """Return the TransactedCall that begins an attempt."""
+        """Return the encoded TransactedCall for the first call of a transaction's attempt, which begins the attempt."""
         beginning = _field(b"\x2a", id), self._in_call, self._since, self._long(since)
         return b"\x12%b%b\x20%b%b%b%b%b" % (varint(len(call)), call, varint(number), *beginning)
 
     def commit(self, number: int, result: str) -> bytes:
-        """Return a CommitRequest."""
+        """Return the encoded CommitRequest for the attempt `number`, with the JSON result of its function."""
         return b"\x10%b%b%b" % (varint(number), _field(b"\x1a", result), self._in_commit)
 
 
 class HeldConverter(Converter[Held, lite.Held]):
-    """Held ⇄ lite.Held."""
+    """Converts a transaction's lock and uncommitted change at one actor (`Held`) to and from lite.Held."""
 
     change = Field(form=_CHANGE)
 
 
 class TransactedResultConverter:
-    """Tentative ⇄ TransactedResult with `held`; plain text ⇄ one without."""
+    """Converts a call's JSON result to and from a TransactedResult.
+
+    A `Tentative` result also carries the transaction's lock and uncommitted change. A plain string carries neither.
+    """
 
     @staticmethod
     def to_proto(value: str, *, is_packed: bool = False) -> lite.TransactedResult:
-        """is_packed: the call's `reads_packed`."""
+        """Convert a call's JSON result to its message.
+
+        Args:
+            is_packed: whether to send the lock and the change as packed bytes. Pass the call's `reads_packed`.
+        """
         if is_packed and isinstance(value, Tentative):
             return lite.TransactedResult(str.__str__(value), packed_held=_pack_held(value.held))
         held = HeldConverter.to_proto(value.held) if isinstance(value, Tentative) else None
@@ -167,7 +185,7 @@ class TrailConverter(Converter[Trail, lite.WaitTrail]):
 
 
 class _WaitConverter(Converter[Wait, lite.ActorWait]):
-    """The waits in a trail."""
+    """Wait ⇄ ActorWait: one waiting call in the trail that the deadlock detector follows."""
 
 
 class OutcomeConverter(Converter[Outcome, lite.TransactionOutcome], unused=["begun"]):

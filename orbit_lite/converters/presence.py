@@ -64,7 +64,7 @@ _PLACEHOLDER = betterproto.PLACEHOLDER
 
 
 def fields(message: betterproto.Message) -> Fields:
-    """Return the raw state of a message. Do not write to it."""
+    """Return a message's raw state: each field's value by name, or a placeholder if unset. Do not write to it."""
     # No isinstance: Message is an ABC, so that test would cost more than all the rest.
     try:
         return field_states(message)
@@ -91,12 +91,15 @@ def build(cls: type[_M], /, **values: object) -> _M:
 
 @functools.cache
 def _oneof_of(cls: type[betterproto.Message]) -> dict[str, str | None]:
-    """Return field name → the oneof that it belongs to, or None."""
+    """Return the oneof of each field of a message class, by field name, with None for a field outside oneofs."""
     return {field.name: field.oneof for field in plan_of(cls).fields}
 
 
 def is_present(message: betterproto.Message, name: str) -> bool:
-    """Return whether the field is present, by the rules above. The message does not change."""
+    """Return whether a message's field is set, without the side effects of reading it as an attribute.
+
+    The module's docstring has the rules of presence.
+    """
     value = fields(message)[name]
     if _oneof_of(type(message))[name] is not None:
         return value is not _PLACEHOLDER and value is not None
@@ -116,7 +119,11 @@ def _mismatch(name: str, expected: str, value: object) -> ConversionError:
 
 
 def text(state: Fields, name: str, longest: int | None = None) -> str:
-    """Return a string field. longest: the most characters allowed."""
+    """Return the string field `name` of a message's raw state. Raises ConversionError.
+
+    Args:
+        longest: the most characters allowed.
+    """
     value = state[name]
     if value is _PLACEHOLDER:
         return ""
@@ -132,7 +139,12 @@ def _too_long(name: str, value: str, longest: int) -> ConversionError:
 
 
 def _collection(state: Fields, name: str, kind: type[list[Any] | dict[Any, Any]], most: int | None = None) -> Any:
-    """Return a repeated field or a map, with its items unchecked. most: the most items allowed."""
+    """Return a repeated field or a map from a message's raw state, without checking its items.
+
+    Args:
+        kind: `list` or `dict`.
+        most: the most items allowed.
+    """
     value = state[name]
     if value is _PLACEHOLDER:
         return kind()
@@ -159,7 +171,7 @@ def octets(state: Fields, name: str) -> bytes:
 
 
 def number(state: Fields, name: str, low: int, high: int) -> int:
-    """Return an integer field, low..high inclusive."""
+    """Return an integer field. Raises ConversionError unless it is between `low` and `high`, inclusive."""
     value = state[name]
     if value is _PLACEHOLDER:
         return 0
@@ -217,7 +229,12 @@ def flag(state: Fields, name: str) -> bool:
 
 
 def texts(state: Fields, name: str, *, most: int | None = None, longest: int | None = None) -> tuple[str, ...]:
-    """Return a repeated string field. most: the most items allowed; longest: the most characters in each."""
+    """Return a repeated string field of a message's raw state. Raises ConversionError.
+
+    Args:
+        most: the most items allowed.
+        longest: the most characters allowed in each item.
+    """
     value = _collection(state, name, list, most)
     for position, item in enumerate(value):
         if not isinstance(item, str):
@@ -228,7 +245,12 @@ def texts(state: Fields, name: str, *, most: int | None = None, longest: int | N
 
 
 def pairs(state: Fields, name: str, *, most: int | None = None, longest: int | None = None) -> dict[str, str]:
-    """Return a map<string, string> field. most: the most entries; longest: the most characters in a key or value."""
+    """Return a map<string, string> field of a message's raw state. Raises ConversionError.
+
+    Args:
+        most: the most entries allowed.
+        longest: the most characters allowed in a key or a value.
+    """
     value = _collection(state, name, dict, most)
     for key, item in value.items():
         if not isinstance(key, str) or not isinstance(item, str):
@@ -239,7 +261,12 @@ def pairs(state: Fields, name: str, *, most: int | None = None, longest: int | N
 
 
 def counts(state: Fields, name: str, kind: type[_T], *, most: int) -> dict[_T, int]:
-    """Return a map field whose values are uint32. kind: the type of its keys. most: the most entries."""
+    """Return a map field with uint32 values from a message's raw state. Raises ConversionError.
+
+    Args:
+        kind: the type of the map's keys.
+        most: the most entries allowed.
+    """
     value = _collection(state, name, dict, most)
     if not all(isinstance(key, kind) and isinstance(item, int) and item >= 0 for key, item in value.items()):
         raise ConversionError(name, f"expected counts by {kind.__name__}")
@@ -247,7 +274,7 @@ def counts(state: Fields, name: str, kind: type[_T], *, most: int) -> dict[_T, i
 
 
 def enum_number(state: Fields, name: str, members: Mapping[int, _T]) -> _T:
-    """Return an enum field. Raises ConversionError for a number without a member."""
+    """Return the entry of `members` for the number in an enum field. Raises ConversionError if there is none."""
     value = int32(state, name)
     try:
         return members[value]
@@ -266,7 +293,7 @@ def timestamp(state: Fields, name: str) -> datetime:
 
 
 def required(state: Fields, name: str, convert: Callable[[Any], _T]) -> _T:
-    """Return a required sub-message, converted."""
+    """Return the sub-message in the field `name`, converted by `convert`. Raises ConversionError if it is absent."""
     value = state[name]
     if _is_absent(value):
         raise ConversionError(name, "missing")
@@ -274,19 +301,23 @@ def required(state: Fields, name: str, convert: Callable[[Any], _T]) -> _T:
 
 
 def optional(state: Fields, name: str, convert: Callable[[Any], _T]) -> _T | None:
-    """Return an optional sub-message, converted, or None."""
+    """Return the sub-message in the field `name`, converted by `convert`, or None if it is absent."""
     value = state[name]
     return None if _is_absent(value) else inside(name, convert, value)
 
 
 def each(state: Fields, name: str, convert: Callable[[Any], _T]) -> tuple[_T, ...]:
-    """Return a repeated sub-message, each item converted."""
+    """Return the items of the repeated field `name`, each converted by `convert`."""
     value = _collection(state, name, list)
     return tuple(inside(f"{name}[{position}]", convert, item) for position, item in enumerate(value))
 
 
 def one_of(state: Fields, group: str, members: Mapping[str, Callable[[Any], _T]]) -> _T:
-    """Return the member of a oneof that is set, converted. Raises ConversionError unless exactly one is."""
+    """Convert the set member of the oneof `group`. Raises ConversionError unless exactly one member is set.
+
+    Args:
+        members: the function that converts each member, by the member's name.
+    """
     chosen = [name for name in members if state[name] is not _PLACEHOLDER and state[name] is not None]
     if len(chosen) != 1:
         names = ", ".join(chosen or members)
@@ -296,7 +327,7 @@ def one_of(state: Fields, group: str, members: Mapping[str, Callable[[Any], _T]]
 
 
 def inside(name: str, convert: Callable[[Any], _T], value: object) -> _T:
-    """Convert the value of the field `name`, and put that name before the path of errors."""
+    """Return `convert(value)`. If that raises ConversionError, put the field's `name` at the front of its path."""
     try:
         return convert(value)
     except ConversionError as error:

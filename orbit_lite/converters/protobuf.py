@@ -1,4 +1,4 @@
-"""Protobuf messages as arguments, results and states of actors."""
+"""Let actors use protobuf messages as arguments, results and states."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ __all__ = ["ProtobufCodec"]
 
 
 class ProtobufCodec:
-    """Writes messages in protobuf's canonical JSON and in its binary form; see `MessageCodec`."""
+    """The `MessageCodec` for betterproto messages: converts them to and from canonical JSON and the binary form."""
 
     def knows(self, cls: Any) -> bool:
-        """Return whether it is a class that betterproto's compiler writes."""
+        """Return whether `cls` is a betterproto message class, which this codec can convert."""
         return isinstance(cls, type) and issubclass(cls, betterproto.Message)
 
     def to_json(self, message: Any) -> Json:
@@ -31,7 +31,7 @@ class ProtobufCodec:
 
     def from_json(self, cls: Any, value: Json) -> Any:
         """Return the message of this class that the JSON stands for. Raises SerializationError."""
-        return Reader(complete=False).read(cls, value)  # earlier classes saved no required field that was zero
+        return Reader(complete=False).read(cls, value)  # earlier classes omitted a required field that was zero
 
     def encode(self, message: Any) -> bytes:
         """Return the message's bytes. Raises SerializationError."""

@@ -1,8 +1,8 @@
-"""Convert changes and scheduled calls to what the log and other nodes get, and back.
+"""Convert actors' changes and scheduled calls to the forms for the Raft log and for other nodes, and back.
 
-An actor is text there, with the kind of its key: `Account:s:alice`. Every member reads every change, so a change is
-*packed*: one `struct` with its numbers and sizes, and then its texts and bytes as they are. Earlier releases read and
-write a `lite.RecordChange`.
+In these forms, an actor is text that includes the kind of its key: `Account:s:alice`. Every member reads every change,
+so a change is *packed* for speed: one `struct` with its numbers and sizes, followed by its raw texts and bytes. Earlier
+releases read and write the message `lite.RecordChange` instead.
 """
 
 from __future__ import annotations
@@ -34,46 +34,50 @@ __all__ = [
 #: The newest version of entries. 2: nested transactions, and commits in parts. 3: rows and index keys. 4: packed.
 #: 5: releases of homes, and changes that create their actors.
 ENTRY_VERSION: Final = 5
-#: Begins a packed commit, and a packed entry that needs no later version.
+#: The first byte of a packed commit, and of a packed entry that needs no later version.
 PACKED: Final = b"\x04"
 #: What packing raises for a value of the wrong type or range, and unpacking for other bytes.
 UNWRITABLE: Final = (struct.error, ValueError, TypeError, AttributeError, OverflowError)
 UNREADABLE: Final = (struct.error, ValueError)
-#: Follows each text of a list, since UTF-8 never has it. It also ends a whole, to show that nothing was cut off.
+#: The byte after each text of a list; UTF-8 never contains it. It also ends packed data, to show that it is complete.
 END: Final = b"\xff"
-#: Returns the next so many bytes.
+#: A function that returns the next `size` bytes.
 Read: TypeAlias = Callable[[int], bytes]
-#: epoch, read, version; the size of the actor with the answers, and of the state; whether _EXTRAS follow them.
-#: A size of -1 stands for None.
+#: The head of a packed change: epoch, read and version; the size of the texts (actor and answers); the size of the
+#: state, or -1 for None; and whether _EXTRAS follows the state.
 _CHANGE: Final = struct.Struct("<3Q2i?")
-#: The sizes of repeated, cancelled and index keys; how many calls and spaces.
+#: The head of a change's rare parts: the sizes of `repeated`, `cancelled` and the index keys; counts of calls, spaces.
 _EXTRAS: Final = struct.Struct("<5i")
 _NO_EXTRAS: Final[tuple[Any, ...]] = {}, (), b"", (), {}
-#: Makes a named tuple of a plain one, in half the time of its constructor.
+#: `named(cls, values)` builds a named tuple, in half the time of its constructor.
 named: Final = tuple.__new__
 _blank: Final[Callable[[], Change]] = partial(object.__new__, Change)
 #: When a scheduled call is due, and the size of its texts.
 _CALL: Final = struct.Struct("<Qi")
-#: is_cleared; the sizes of name, floor and header; how many rows.
+#: The head of a packed SpaceChange: is_cleared; the sizes of name, floor and header; the number of rows.
 _SPACE: Final = struct.Struct("<?4i")
-#: The sizes of key and value.
+#: The head of a packed row: the sizes of its key and its value.
 _ROW: Final = struct.Struct("<2i")
 #: The fields that hold messages, at any depth of an entry.
 _INNER: Final = frozenset({"commits", "updates", "move", "part", "changes", "nested", "later", "spaces"})
 
 
 def pack_texts(texts: Iterable[str]) -> bytes:
-    """Return texts as `unpack_texts` reads them."""
+    """Encode a list of texts as UTF-8, with the byte END after each text."""
     return END.join([*map(str.encode, texts), b""])
 
 
 def unpack_texts(data: bytes) -> list[str]:
-    """Raises ValueError."""
+    """Decode the list of texts that `pack_texts` has encoded. Raises ValueError."""
     return list(map(bytes.decode, data.split(END)[:-1]))
 
 
 def pack_change(change: Change, actor: str) -> bytes:
-    """Return a packed change. actor: its text form. Raises one of UNWRITABLE."""
+    """Encode a change in the packed form of the log. Raises an error of UNWRITABLE.
+
+    Args:
+        actor: the change's actor as text.
+    """
     if change.carried:
         return change.carried.packed
     texts, state = END.join(map(str.encode, chain((actor,), *change.answers.items()))), change.state
@@ -105,7 +109,7 @@ def _pack_extras(change: Change) -> bytes:
 
 
 def unpack_change(read: Read) -> Change:
-    """Read a packed change. Raises one of UNREADABLE."""
+    """Decode a packed change, whose bytes come from calls of `read(size)`. Raises an error of UNREADABLE."""
     change = _blank()
     change.epoch, change.read, change.version, size, state, has_extras = _CHANGE.unpack(read(_CHANGE.size))
     texts = map(bytes.decode, read(size).split(END))
@@ -119,7 +123,10 @@ def unpack_change(read: Read) -> Change:
 
 
 def carry_change(packed: bytes, extent: Extent) -> Change:
-    """Return a packed change of which only the actor and the numbers are read. Raises one of UNREADABLE, ParseError."""
+    """Return a Change that keeps its packed bytes, so that a coordinator can copy them into the log.
+
+    Only the actor and the numbers are decoded now. Raises ParseError, or an error of UNREADABLE.
+    """
     change = _blank()
     change.epoch, change.read, change.version, size, _, _ = _CHANGE.unpack_from(packed)
     change.actor = actor_from_text(packed[_CHANGE.size : _CHANGE.size + size].partition(END)[0].decode())
@@ -164,7 +171,11 @@ def _paired(answers: Sequence[str]) -> dict[str, str]:
 
 
 def change_to_proto(change: Change, actor: str) -> lite.RecordChange:
-    """actor: its text form."""
+    """Convert a change to the message RecordChange.
+
+    Args:
+        actor: the change's actor as text.
+    """
     proto = lite.RecordChange(
         actor, change.epoch, change.read, change.version, change.state, answers=_flat(change.answers)
     )
@@ -182,7 +193,7 @@ def change_to_proto(change: Change, actor: str) -> lite.RecordChange:
 
 
 def check_fields(message: object) -> None:
-    """Raise ParseError if an entry, or a message within one, has fields of a newer version at any depth."""
+    """Raise ParseError if a log entry's message has unknown fields at any depth, which a newer release has written."""
     present = vars(message)  # reading an absent list or message creates it
     if present.get("_unknown_fields"):
         raise ParseError(f"a {type(message).__name__} has fields that this version does not know: upgrade this node")
@@ -192,13 +203,16 @@ def check_fields(message: object) -> None:
 
 
 def change_from_proto(proto: lite.RecordChange) -> Change:
-    """Raises ParseError for an actor that cannot be read, and for fields of a newer version."""
+    """Convert a RecordChange to a change. Raises ParseError for an invalid actor, and for fields of a newer release."""
     check_fields(proto)
     return replace(stored_from_proto(proto))  # which parses every field
 
 
 def stored_from_proto(proto: lite.RecordChange) -> Change:
-    """Return a change as `unpack_change` does. Raises ValueError for a key without a value."""
+    """Convert a RecordChange to a change whose actor, index keys and scheduled calls stay in their stored forms.
+
+    Raises ValueError if a list of alternating keys and values lacks its last value.
+    """
     change, get = _blank(), vars(proto).get  # reading an absent list creates it
     change.stored_actor, change.epoch, change.read, change.version = proto.actor, proto.epoch, proto.read, proto.version
     change.state, change.stored_keys, change.cancelled = proto.state, proto.index_keys, tuple(get("cancelled", ()))
@@ -227,7 +241,7 @@ def call_to_proto(call: LaterCall) -> lite.RecordedCall:
 
 
 def call_from_proto(proto: lite.RecordedCall) -> LaterCall:
-    """Raises ParseError for a target that cannot be read."""
+    """Convert a RecordedCall to a scheduled call. Raises ParseError if its target is no valid actor."""
     target = actor_from_text(proto.target)
     due = proto.plan_ms if proto.plan_due_ms == proto.due_ms else proto.due_ms  # they differ after a clock was set back
     return LaterCall(proto.name, target, proto.method, proto.arguments, due, proto.every)

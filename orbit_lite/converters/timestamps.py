@@ -40,7 +40,10 @@ class TimestampConverter:
 
     @staticmethod
     def to_unix_ms(value: datetime) -> int:
-        """Return milliseconds since 1970, rounded down; negative before. Raises ConversionError as `to_proto` does."""
+        """Return the milliseconds since 1970, rounded down, and negative for an earlier moment.
+
+        Raises ConversionError for a naive datetime, and outside the years 1..9999.
+        """
         return (TimestampConverter.to_proto(value) - _EPOCH) // _MILLISECOND
 
     @staticmethod

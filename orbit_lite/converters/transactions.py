@@ -1,10 +1,11 @@
 """Convert two-phase commit: identifiers, operations, votes, states and the seven messages (orbit.transactions).
 
-Node ids and actors travel as text, which loses the kind of an actor's key. So readers of references take `key_kinds`,
-the receiver's knowledge of its actor types (`orbit_lite.converters.keys`).
+Node ids and actors travel as text, which loses the kind of an actor's key. So functions that read an actor take
+`key_kinds`, which returns the kind of key for each actor type (`orbit_lite.converters.keys`).
 
-Values that decide the fate of a transaction are never assumed: a missing vote, state or transaction id is an error. So
-is a success with an error, and a YES with a reason: YES is proto3's zero value, so a NO without its type looks like it.
+Values that decide a transaction's outcome are never assumed: a missing vote, state or transaction id is an error. A
+success that carries an error is refused too, and so is a YES with a reason. YES is proto3's zero value, so a NO that
+lacks its type would look like a YES.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class TransactionTargetConverter:
 
 
 def reference_in(state: Fields, prefix: str, key_kinds: KeyKinds) -> AddressableReference:
-    """Read the pair of fields `{prefix}_type`, `{prefix}_key`."""
+    """Return the actor that the string fields `{prefix}_type` and `{prefix}_key` of a message name."""
     type_field, key_field = f"{prefix}_type", f"{prefix}_key"
     return ReferenceTextConverter.from_text(
         text(state, type_field), text(state, key_field), key_kinds, type_field=type_field, key_field=key_field
@@ -148,7 +149,7 @@ class TransactionMessageConverter:
 
 
 def _write(value: TransactionMessage) -> object:
-    """Return the message for the member of the oneof that the value's `kind` names."""
+    """Convert a transaction message to its member of the oneof in TransactionMessageProto, such as PrepareMessage."""
     _check_acknowledgement(value)
     kind = next(kind for kind in _MESSAGES if isinstance(value, kind))
     return _pairing(kind).write(value)
@@ -179,7 +180,7 @@ _MESSAGES: Final[dict[Any, type]] = {
     QueryStatus: wire.QueryStatusMessage,
     StatusResponse: wire.StatusResponseMessage,
 }
-#: How fields differ from their partners, in each of the seven messages that has them.
+#: The rules for the fields that do not convert by name and type alone. They apply in all seven messages.
 _RULES: Final[dict[str, Field | Custom]] = {
     "operations": Custom(
         ["operations"],

@@ -1,4 +1,7 @@
-"""The old forms of `orbit_lite.http2`: a connection that also receives, and has an object for each stream."""
+"""Keep programs working that use an earlier release's `Connection`, which also received, and had no `FrameReader`.
+
+That connection had an object for each stream, and an event for each header block and each piece of DATA.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,11 @@ class OutOfRange(ConfigurationError, ValueError):
 
 
 class _Head(HeadersReceived):
-    """A header block. opens: it is a request."""
+    """The event for a received header block, as earlier releases reported it.
+
+    Attributes:
+        opens: whether the block is a request, which opens its stream.
+    """
 
     __slots__ = ("opens",)
 
@@ -33,7 +40,7 @@ class _Head(HeadersReceived):
 
 
 class _Receiving(Connection):
-    """The class of a connection once it has received by itself. Its methods take and return streams, not their ids."""
+    """A connection on which the deprecated `receive` is used. Its methods take and return Stream objects, not ids."""
 
     __slots__ = ()
 
@@ -56,13 +63,17 @@ def reader(self: Connection) -> FrameReader:
 
 
 def receive(self: Connection, data: bytes | memoryview, now: float) -> list[Event]:
-    """See `FrameReader.receive`. Each header block and each piece of DATA is an event of its own."""
+    """Return the events in received bytes, with a separate event for each header block and each piece of DATA."""
     before = dict(self.streams)
     return [single for event in reader(self).receive(data, now) for single in _singly(self, event, before)]
 
 
 def _singly(connection: Connection, event: Event, before: Mapping[int, Stream | None]) -> Iterator[Event]:
-    """before: the streams that were open before the event."""
+    """Split an event that combines several frames into one event for each header block and each piece of DATA.
+
+    Args:
+        before: the streams that were open before the event, by id.
+    """
     if isinstance(event, RequestsReceived):
         for number, data in event.run:
             stream = connection.find(number) or closed(number)

@@ -1,12 +1,12 @@
-"""Budgets against peers that make us work for nothing (RFC 9113 §10.5). A peer that uses one up loses the connection.
+"""Budgets against peers that make us work for nothing (RFC 9113 §10.5). A peer that exhausts one loses the connection.
 
-Useful traffic and time refill them, so a well-behaved peer never reaches a limit.
+Useful traffic and time refill the budgets, so a well-behaved peer never reaches a limit.
 
 Clients reset streams for good reasons: a deadline passes, a user leaves. So a reset is charged by what it costs us. It
-is free once the stream was answered, since that work is what any call costs. An unanswered one costs the start and the
-cancellation of a handler; at `reset_rate` a second that is a small part of a core. A flood of resets (rapid reset,
-CVE-2023-44487) has thousands a second and uses up the burst within milliseconds. Frames that force *us* to reset a
-stream (MadeYouReset, CVE-2025-8671) have no good reason, so their budget is far smaller.
+is free once the stream was answered, since any call costs that much work. The reset of an unanswered stream costs the
+start and the cancellation of a handler; `reset_rate` such resets a second take a small part of a core. A flood of
+resets (rapid reset, CVE-2023-44487) has thousands a second and uses up the burst within milliseconds. Frames that force
+*us* to reset a stream (MadeYouReset, CVE-2025-8671) have no good reason, so their budget is far smaller.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from orbit_lite.http2.http2_config import DefaultLimit, Http2Config
 
 __all__ = ["Budgets"]
 
-#: The received bytes / _WASTE_RATIO may exceed the useful ones by _WASTE, and by more each second, for PINGs.
+#: A peer may send _WASTE_RATIO * (its useful bytes + _WASTE) bytes in all, plus _WASTE_RATE each second for PINGs.
 _WASTE_RATIO = 8
 _WASTE = 1 << 20
 _WASTE_RATE = 64
 _HARMLESS = _WASTE_RATIO * _WASTE
-#: Useful bytes for each DATA frame that we send. The peer answers it with two WINDOW_UPDATEs and a PING; /
-#: _WASTE_RATIO.
+#: The useful bytes that the peer is credited for each DATA frame that we send. Multiplied by _WASTE_RATIO, they cover
+#: its answer of two WINDOW_UPDATEs and a PING.
 _USEFUL_PER_FRAME = 6
 #: Allowed WINDOW_UPDATE and PRIORITY frames: a base, and more for each finished stream and each frame that we send.
 _FREE_UPDATES = 1000
@@ -30,13 +30,18 @@ _UPDATES_PER_FRAME = 10
 _MOST_UPDATES = 1 << 20
 _REFUSED = 512
 _SETTINGS_RATE = 1.0
-#: What a stream that ends normally gives back: one reset, since it cost as much, and a part of a fault.
+#: A stream that ends normally earns the peer one more reset, which costs us as much, and a part of a fault.
 _RESETS_PER_STREAM = 1.0
 _FAULTS_PER_STREAM = 0.1
 
 
 class _Bucket:
-    """A token bucket that refills with time. rate: tokens a second."""
+    """A token bucket that refills with time.
+
+    Args:
+        burst: the most tokens that the bucket holds. It starts full.
+        rate: the tokens that are added each second.
+    """
 
     __slots__ = ("_rate", "_when", "burst", "tokens")
 
@@ -56,7 +61,10 @@ class _Bucket:
 
 
 class Budgets:
-    """The remaining budgets of one connection's peer. Methods raise ConnectionFault when a budget is used up."""
+    """Limits how much useless work one connection's peer may cause, with a budget for each kind of work.
+
+    Methods raise ConnectionFault when a budget is used up.
+    """
 
     __slots__ = (
         "_began",
@@ -89,11 +97,10 @@ class Budgets:
         self._updates = _FREE_UPDATES
         self.empty_frames = 0
         self.refused = 0
-        #: Streams that ended normally. Each pays for a refusal, a reset, a tenth of a fault, and its flow control
-        #: frames. `_refill` adds this up only when something has to be paid for, which is rare.
+        #: Streams that ended normally. Each earns a refusal, a reset, a tenth of a fault, and its flow control frames.
+        #: `_refill` credits them only when the peer is charged for something, which is rare.
         self.finished = 0
-        #: DATA frames that were sent, added up the same way: the peer may answer with WINDOW_UPDATEs and a PING (gRFC
-        #: A8).
+        #: DATA frames that were sent and not credited yet. Each earns the peer WINDOW_UPDATEs and a PING (gRFC A8).
         self.frames_sent = 0
         #: While `received` is not above this, there is no need to call `waste`.
         self.harmless = _HARMLESS
@@ -103,7 +110,7 @@ class Budgets:
         self.useful = 0
 
     def _refill(self) -> None:
-        """Add what finished streams and sent frames give back."""
+        """Refill the budgets for the streams that finished and the frames that were sent since the last refill."""
         finished, self.finished = self.finished, 0
         frames, self.frames_sent = self.frames_sent, 0
         if finished:
@@ -119,32 +126,32 @@ class Budgets:
             self._last_ping = None
 
     def reset(self, now: float) -> None:
-        """Charge a stream that the peer reset before it was answered."""
+        """Charge the peer for a stream that it reset before we answered."""
         self._refill()
         if not self._resets.take(now):
             raise _calm("streams are opened and reset at once, again and again", b"too_many_resets")
 
     def fault(self, now: float) -> None:
-        """Charge a stream that we had to reset because the peer broke a rule on it."""
+        """Charge the peer for a stream that we had to reset, because the peer broke a rule on it."""
         self._refill()
         self._faults = self._faults or _Bucket(self._config.reset_burst, self._config.fault_rate)
         if not self._faults.take(now):
             raise _calm("streams break the protocol again and again", b"too_many_resets")
 
     def refuse(self) -> None:
-        """Charge a stream that was opened above the limit."""
+        """Charge the peer for a stream that it opened above the limit of concurrent streams."""
         self._refill()
         self.refused += 1
         if self.refused > _REFUSED:
             raise _calm("streams are opened above the limit again and again", b"too_many_streams")
 
     def settings(self, now: float) -> None:
-        """Charge a SETTINGS frame."""
+        """Charge the peer for a SETTINGS frame."""
         if not self._settings.take(now):
             raise _calm("too many SETTINGS frames", b"too_many_settings")
 
     def ping(self, now: float, *, has_streams: bool) -> None:
-        """Charge a PING if it came too early (gRFC A9)."""
+        """Charge the peer for a PING, if the PING came too soon after the last (gRFC A9)."""
         config = self._config
         if config.ping_interval is None:
             return
@@ -157,19 +164,19 @@ class Budgets:
         self._last_ping = now
 
     def late(self, size: int) -> None:
-        """Count DATA of a stream that was reset. It is no waste if it may have been on its way."""
+        """Count DATA that arrives after its stream was reset as useful, as far as it may have been in flight then."""
         excused = min(size, self.in_flight)
         self.in_flight -= excused
         self.useful += excused
 
     def empty(self) -> None:
-        """Charge a frame without content that did not end its stream."""
+        """Charge the peer for a frame that has no content and does not end its stream."""
         self.empty_frames += 1
         if self.empty_frames > self._config.max_empty_frames:
             raise _calm("too many empty frames", b"too_many_data_frames")
 
     def update(self) -> None:
-        """Charge a WINDOW_UPDATE or PRIORITY frame."""
+        """Charge the peer for a WINDOW_UPDATE or PRIORITY frame."""
         if self.finished or self.frames_sent:
             self._refill()
         self._updates -= 1
@@ -177,7 +184,7 @@ class Budgets:
             raise _calm("too many WINDOW_UPDATE or PRIORITY frames", b"too_many_updates")
 
     def waste(self, now: float) -> None:
-        """Charge received bytes that were not useful, whatever they were."""
+        """Raise ConnectionFault if far too many of the received bytes, of any frame type, were useless."""
         self._refill()
         self.harmless = _WASTE_RATIO * (self.useful + _WASTE)
         useless = self.received - self.harmless

@@ -4,8 +4,9 @@ A connection has two objects. Its user calls `Connection` to send: the output co
 `FrameReader` (reading.py) takes received bytes and returns events. Times are seconds of one monotonic clock, which the
 caller provides.
 
-A stream that the peer opened counts against its limit until `release`, when the work on it has ended, even if it was
-reset before. So a peer gains nothing by opening and resetting streams (CVE-2023-44487, CVE-2025-8671).
+A stream that the peer opened counts against the peer's stream limit until the user calls `release`, after the work on
+the stream has ended. This holds even if the stream was reset earlier. So a peer gains nothing by opening and resetting
+streams (CVE-2023-44487, CVE-2025-8671).
 """
 
 from __future__ import annotations
@@ -30,17 +31,23 @@ __all__ = ["LAST_STREAM_ID", "Connection"]
 #: Last stream id of a GOAWAY that only warns: "I will stop soon; nothing is refused yet" (RFC 9113 §6.8).
 LAST_STREAM_ID = (1 << 31) - 1
 
-#: Most streams to remember that were reset and that may still receive frames: all that the drop-in allows at once.
+#: How many reset streams to remember, since frames may still arrive. The grpcio drop-in allows this many open streams.
 _REMEMBERED = 10_000
-#: Most connections reset no stream, and share this.
+#: The empty `reset_ids`, which all connections share until they reset a stream. Most never do.
 _NO_IDS: dict[int, bool] = {}
 
 
 class Connection:
-    """One end of a connection. Its first output is the preface.
+    """One end of an HTTP/2 connection: its state, and the methods that send frames. Its first output is the preface.
 
     Users call the methods and read the first group of attributes in `__init__`. The second group is for the readers in
     this package, which also change it.
+
+    Args:
+        client: whether this is the client's end.
+        now: the current time, in seconds of a monotonic clock.
+        memory: a cache of header blocks to share with connections of the same kind and limits. If None, the connection
+            gets its own cache.
     """
 
     __slots__ = (
@@ -85,7 +92,6 @@ class Connection:
     )
 
     def __init__(self, config: Http2Config, *, client: bool, now: float, memory: HeaderMemory | None = None) -> None:
-        """memory: shared with connections of the same kind and limits; None = its own."""
         self.config = config
         self.is_client = client
         self.peer = PeerSettings()
@@ -93,10 +99,10 @@ class Connection:
         self.is_ready = False
         #: Whether the peer broke a rule. Nothing more is read then; ConnectionFailed has the reason.
         self.has_failed = False
-        #: Open streams by id. For speed, a bare stream has no object until `find` makes one: its request is complete,
-        #: and nothing else has happened on it.
+        #: Open streams by id. For speed, the value is None for a *bare* stream, whose request is complete and on which
+        #: nothing else has happened. `find` creates its object on demand.
         self.streams: dict[int, Stream | None] = {}
-        #: Number of streams that this side opens at once: as many as the peer allows, unless a user lowers it.
+        #: The most streams that this side keeps open: as many as the peer allows, unless a user lowers it.
         self.most_streams = self.peer.max_concurrent_streams
         #: Number of the peer's streams that were not released yet.
         self.held = 0
@@ -104,10 +110,10 @@ class Connection:
         self.send_window = DEFAULT_WINDOW
         #: Output that waits to be sent. Read only: `take_output` removes it.
         self.out = bytearray()
-        #: Bounds the stretched windows of several connections, if a user sets it before the first stream.
+        #: A limit, shared by several connections, on how much their windows grow. Set it before the first stream.
         self.reserve: Reserve | None = None
-        #: A user may note here when it sent something. Frames that show that the peer reads clear it: a WINDOW_UPDATE,
-        #: and the acknowledgement of any SETTINGS but the first.
+        #: A user may store here the time at which it sent something. A frame that proves that the peer is reading
+        #: resets it to None: a WINDOW_UPDATE, or the acknowledgement of any SETTINGS but the first.
         self.unanswered_since: float | None = None
 
         #: When the last bytes arrived.
@@ -116,7 +122,7 @@ class Connection:
         self.budgets = Budgets(config, now)
         self.memory = memory or HeaderMemory(config.max_header_list_size, config.max_header_fields)
         self.encoder = HeaderEncoder(self.memory)
-        #: When our first SETTINGS were sent; None once they are acknowledged. Later ones have no time limit, since
+        #: When our first SETTINGS were sent; None once they are acknowledged. Later SETTINGS have no time limit:
         #: their acknowledgement may wait behind megabytes on a slow link.
         self.settings_sent: float | None = now
         #: Highest id of the peer's streams, including refused ones.
@@ -138,7 +144,7 @@ class Connection:
         self.probe = BandwidthProbe(self.stream_window, config.largest_window) if config.adaptive_window else None
 
         self._next_id = 1 if client else 2
-        self._lending: Lending | None = None  # most connections need none
+        self._lending: Lending | None = None  # created on demand, since most connections lend nothing
         self._is_sparing = False  # see `spare`
         self._opening: ReadyBlock | None = None  # first block of the last whole request or response
         self._closing: ReadyBlock | None = None  # trailers of the last whole response
@@ -172,7 +178,7 @@ class Connection:
 
     @property
     def output_size(self) -> int:
-        """Bytes of output."""
+        """The number of bytes that wait to be sent."""
         return len(self.out)
 
     def take_output(self) -> bytearray:
@@ -186,7 +192,7 @@ class Connection:
     # ---------------------------------------------------------------- streams
 
     def find(self, stream_id: int) -> Stream | None:
-        """Return an open stream, or None. A bare one gets its object."""
+        """Return the open stream with this id, or None. This creates the Stream object if the stream has none yet."""
         stream = self.streams.get(stream_id, CLOSED)
         if stream is None:
             stream = self.streams[stream_id] = Stream(stream_id, self.peer.initial_window_size, self.stream_window)
@@ -217,7 +223,10 @@ class Connection:
         return self._next_id <= LAST_STREAM_ID
 
     def room(self, stream: Stream) -> int:
-        """Return the bytes of DATA that the stream may send now. If there are none, the stream counts as waiting."""
+        """Return how many bytes of DATA the stream may send now.
+
+        If it may send none, the stream counts as blocked, and a WindowOpened event follows when it may send again.
+        """
         room = min(stream.send_window, self.send_window)
         if room <= 0:
             stream.is_blocked = self.is_blocked = True
@@ -236,9 +245,10 @@ class Connection:
         return stream
 
     def open_whole(self, fields: Fields, data: bytes) -> int | None:
-        """Open a bare stream with a header block and all its DATA, and return its id.
+        """Send a whole request in one step: open a stream, and send its header block and all its DATA.
 
-        Return None and send nothing if that is impossible.
+        Returns:
+            The stream's id; no Stream object is created. None, with nothing sent, if a window or limit is in the way.
         """
         size = len(data)
         peer = self.peer
@@ -277,9 +287,14 @@ class Connection:
             stream.was_answered = True
 
     def send_data(self, stream: Stream, data: bytes | memoryview, *, end: bool = False, prefix: bytes = b"") -> None:
-        """Send DATA, at most `room` bytes. Raises LocalProtocolError for more, and after the end of the stream.
+        """Send DATA on a stream.
 
-        prefix: a few bytes to send before `data`, which the caller need not copy then.
+        Args:
+            end: whether this ends the stream for this side.
+            prefix: a few bytes to send before `data`. This spares the caller a copy of `data` to join them.
+
+        Raises:
+            LocalProtocolError: the bytes exceed what `room` allows, or this side has ended the stream.
         """
         size = len(data) + len(prefix) if prefix else len(data)
         if not stream.can_send:
@@ -321,9 +336,18 @@ class Connection:
             self._end_sending(stream)
 
     def reply(self, number: int, head: Fields, data: bytes, tail: Fields) -> bool:
-        """Send a whole response: header block, DATA, trailers. Return False and send nothing if that is impossible.
+        """Send a whole response in one step: header block, DATA and trailers.
 
-        number: the stream's id. Raises LocalProtocolError if this side has ended the stream.
+        Args:
+            number: the stream's id.
+            head: the fields of the header block.
+            tail: the fields of the trailers.
+
+        Returns:
+            False if the DATA does not fit into the windows or into one frame. Nothing is sent then.
+
+        Raises:
+            LocalProtocolError: this side has ended the stream.
         """
         stream, size, peer = self.streams.get(number, CLOSED), len(data), self.peer
         if stream is not None and not stream.can_send:
@@ -355,7 +379,11 @@ class Connection:
         return True
 
     def _send_block(self, stream_id: int, block: bytes, flags: int) -> None:
-        """Send HEADERS, and CONTINUATION if the block exceeds a frame (RFC 9113 §6.10). flags: END_STREAM or 0."""
+        """Send an encoded header block as HEADERS, and as CONTINUATION if it exceeds a frame (RFC 9113 §6.10).
+
+        Args:
+            flags: END_STREAM or 0.
+        """
         size = len(block)
         largest = self.peer.max_frame_size
         if size <= largest:
@@ -394,9 +422,13 @@ class Connection:
             del ids[next(iter(ids))]
 
     def release(self, stream_id: int) -> bool:
-        """Free a stream's loans, and its place on a server, since the work on it has ended. Call this once.
+        """Report that the work on a stream has ended. Call this once for each stream.
 
-        Return whether other streams got its window, so that there is output.
+        This frees the window that the stream has borrowed (lending.py) and, on a server, its place under the stream
+        limit.
+
+        Returns:
+            Whether other streams got the freed window, so that there is new output.
         """
         if not self.is_client:
             self.held -= 1
@@ -406,12 +438,15 @@ class Connection:
         return self._lend()
 
     def consumed(self, stream: Stream, size: int) -> None:
-        """Let the peer send `size` more bytes, since the application has read as many."""
+        """Return `size` bytes that the application has read to the windows of the stream and the connection."""
         self.credit(stream, size)
         self.took(size)
 
     def credit(self, stream: Stream, size: int) -> None:
-        """Return `size` bytes to the stream's window after `took`, for a reader that holds no message back."""
+        """Return `size` bytes to the stream's window only. `took` does the same for the connection's window.
+
+        This is for a reader that does not buffer incomplete messages. A reader that does so calls `reopen` instead.
+        """
         if stream.can_receive:
             stream.unreturned += size
             if stream.unreturned * 2 >= (DEFAULT_WINDOW if self._is_sparing else self.stream_window):
@@ -419,10 +454,11 @@ class Connection:
                 self._widen(stream, stream.unreturned)
 
     def spare(self, is_sparing: bool) -> None:
-        """Begin or stop to offer small windows, since memory is short.
+        """Start or stop offering smaller windows to the peer, because memory is short.
 
-        With a request_budget, windows stop growing and messages borrow one at a time. Otherwise the windows of all
-        streams shrink. The larger windows are still honoured, since the peer may have queued DATA for them.
+        With a request_budget, windows stop growing, and only one large message at a time may borrow window. Otherwise
+        the windows of all streams shrink. DATA within the earlier, larger windows is still accepted, since the peer may
+        have queued it already.
         """
         self._is_sparing = is_sparing
         if self.config.request_budget is None:
@@ -432,17 +468,20 @@ class Connection:
                 self.credit(stream, 0)
 
     def _unlendable(self) -> int:
-        """Return the bytes of the request_budget that cannot be lent."""
+        """Return the bytes of the request_budget that cannot be lent: the streams' windows, or all while sparing."""
         return (self.config.request_budget or 0) if self._is_sparing else self.held * self.stream_window
 
     def took(self, size: int) -> None:
-        """Return `size` bytes to the connection's window, but not yet to their stream's: see `reopen`."""
+        """Return `size` bytes to the connection's window only. `reopen` returns them to the stream's window."""
         self.unreturned += size
         if self.unreturned * 2 >= self.connection_window:
             self.give_back()
 
     def reopen(self, stream: Stream, size: int) -> None:
-        """Return `size` bytes to the stream's window after `took`, since their messages are complete."""
+        """Return the `size` bytes of completed messages to the stream's window, and repay any borrowed window.
+
+        The caller has returned these bytes to the connection's window by `took`.
+        """
         if self.probe is not None and self.probe.received(size, self.now):
             self.ping(PROBE)
         if self._lending is not None:
@@ -454,7 +493,7 @@ class Connection:
             self._widen(stream, stream.unreturned)
 
     def _stretch(self, stream: Stream) -> None:
-        """Change what a stream is about to return, so that its window comes nearer to what the link needs."""
+        """Adjust the stream's next WINDOW_UPDATE, so that its window moves toward the size that fills the link."""
         wish = 0 if self._is_sparing else self._needed_window() - self.stream_window
         if wish > 0 or self._lending is not None:
             lending = self._lending = self._lending or Lending(self.config.request_budget, self.reserve)
@@ -467,9 +506,12 @@ class Connection:
         return self._wished_window
 
     def expect(self, stream: Stream, size: int, *, more_follow: bool = False) -> None:
-        """Let the peer send the `size` bytes that the stream's current message lacks, now or when its turn comes.
+        """Widen the stream's window, so that the peer can send the `size` bytes that the current message still lacks.
 
-        more_follow: further messages may follow, which should not have to wait for the end of this one.
+        If the request_budget has no room now, the window is widened later, when other messages are complete.
+
+        Args:
+            more_follow: whether further messages may follow. They then need not wait for the end of this message.
         """
         has_loan = self._lending is not None and self._lending.has_loan(stream.id)
         if more_follow and stream.can_receive and (size > stream.receive_window or has_loan):
@@ -488,11 +530,11 @@ class Connection:
                 self._widen(stream, short, lent=True)
 
     def is_held_up(self, stream: Stream) -> bool:
-        """Whether the peer must wait for other messages to complete before it can complete this stream's."""
+        """Return whether the stream's message waits for window that other incomplete messages have borrowed."""
         return self._lending is not None and self._lending.is_waiting(stream.id)
 
     def _lend(self) -> bool:
-        """Grant waiting loans while there is room. Return whether any was granted."""
+        """Lend window to the waiting streams while the budget has room. Return whether any stream got some."""
         lending, served = self._lending, False
         while lending is not None and (granted := lending.next(self._unlendable())) is not None:
             stream_id, size = granted
@@ -515,7 +557,7 @@ class Connection:
             stream.unreturned = 0
 
     def give_back(self) -> None:
-        """Return all bytes that were read to the connection's window."""
+        """Send a WINDOW_UPDATE that returns all bytes that were read to the connection's window."""
         self.out += wire.window_update_frame(0, self.unreturned)
         self.receive_window += self.unreturned
         self.unreturned = 0
@@ -529,7 +571,12 @@ class Connection:
         self.out += wire.settings_frame(())
 
     def go_away(self, code: int, last_stream_id: int | None = None, debug: bytes = b"") -> None:
-        """Send GOAWAY. last_stream_id: by default the last one that the peer opened. Open streams continue."""
+        """Send GOAWAY, so that the peer opens no more streams. Open streams continue.
+
+        Args:
+            last_stream_id: the highest stream that this side will serve. By default, the last that the peer opened.
+            debug: text for the peer's log.
+        """
         last = self.highest_inbound if last_stream_id is None else last_stream_id
         if self.goaway_sent is not None:
             last = min(last, self.goaway_sent)  # it must not grow (RFC 9113 §6.8)
@@ -554,9 +601,9 @@ class Connection:
         self.out += frame
 
     def widen_windows(self, window: int) -> None:
-        """Set the receive windows of streams to `window`, and the connection's to a few times that.
+        """Set the receive window of each stream to `window`, and the connection's window to a few times that.
 
-        With a request_budget only the windows of streams that are read grow, in `reopen`.
+        With a request_budget, a stream's window does not grow here, but in `reopen`, when the stream is read.
         """
         change = window - self.stream_window
         self._wished_window = max(self._wished_window, window)

@@ -1,4 +1,4 @@
-"""Frames that carry no content: priority, reset, settings, ping, goaway, window updates (RFC 9113 §6.3 to §6.9)."""
+"""Read the control frames: PRIORITY, RST_STREAM, SETTINGS, PING, GOAWAY and WINDOW_UPDATE (RFC 9113 §6.3 to §6.9)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from orbit_lite.http2.windows import PROBE
 
 __all__ = ["CONTROL"]
 
-#: Largest frame that we send, even if the peer accepts more: larger ones gain nothing and delay other streams.
+#: Largest frame that we send, even if the peer accepts more: larger frames gain nothing and delay other streams.
 _LARGEST_FRAME = 1 << 16
 
 

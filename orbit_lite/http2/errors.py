@@ -37,7 +37,8 @@ class ErrorCode(enum.IntEnum):
 class ConnectionFault(Exception):
     """The peer broke a rule in a way that ends the connection (RFC 9113 §5.4.1).
 
-    debug: text for the peer's log, sent in GOAWAY. Some are well known, such as `too_many_pings`.
+    Attributes:
+        debug: text for the peer's log, sent in GOAWAY. Some texts are well known, such as `too_many_pings`.
     """
 
     def __init__(self, code: ErrorCode, reason: str, debug: bytes = b"") -> None:

@@ -27,12 +27,16 @@ __all__ = [
 
 Run: TypeAlias = list[tuple[int, bytes]]
 
-# They are not frozen, since each call creates two or three: frozen dataclasses would take three times as long.
+# The events are not frozen, since each call creates two or three: frozen dataclasses would take three times as long.
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class HeadersReceived:
-    """A header block, except those of interim responses. ends: the peer sends nothing after it."""
+    """A header block has arrived. Interim (1xx) responses cause no event.
+
+    Attributes:
+        ends: whether the peer sends nothing more on the stream.
+    """
 
     stream: Stream
     block: HeaderBlock
@@ -40,9 +44,11 @@ class HeadersReceived:
 
 
 class RequestReceived(HeadersReceived):
-    """The header block of a request, which opens a stream, with the DATA that arrived in the same read.
+    """A request has opened a stream. The event has its header block, and the DATA that arrived in the same read.
 
-    size: as in DataReceived; 0 for a small complete request, whose DATA is back in the windows already.
+    Attributes:
+        size: the bytes to return to the flow-control windows by `Connection.consumed`. It is 0 for a small complete
+            request, whose bytes have been returned already.
     """
 
     __slots__ = ("data", "size")
@@ -57,9 +63,14 @@ class RequestReceived(HeadersReceived):
 
 @dataclass(slots=True, eq=False, repr=False)
 class RequestsReceived:
-    """A run of small, complete requests with the same header block: the stream id and the DATA of each.
+    """Several small, complete requests with the same header block have arrived one after another.
 
-    The streams are bare, see `Connection.streams`. The windows have that DATA back already.
+    Their streams have no Stream objects yet (see `Connection.streams`). Their DATA has already been returned to the
+    flow-control windows.
+
+    Attributes:
+        head: the header block that the requests share.
+        run: the stream id and the DATA of each request.
     """
 
     head: HeaderBlock
@@ -68,7 +79,15 @@ class RequestsReceived:
 
 @dataclass(slots=True, eq=False, repr=False)
 class ResponsesReceived:
-    """The same for responses, which also have the same trailers. Their streams are closed."""
+    """Several small, complete responses with the same headers and trailers have arrived. Their streams are closed.
+
+    Their DATA has already been returned to the flow-control windows.
+
+    Attributes:
+        head: the header block that the responses share.
+        run: the stream id and the DATA of each response.
+        tail: the trailers that the responses share.
+    """
 
     head: HeaderBlock
     run: Run
@@ -77,9 +96,14 @@ class ResponsesReceived:
 
 @dataclass(slots=True, eq=False, repr=False)
 class DataReceived:
-    """DATA. size: the bytes that it takes from the windows, including padding; return them by `Connection.consumed`.
+    """DATA has arrived on a stream.
 
-    Windows limit the waiting bytes, not the number of pieces. So join small pieces if you keep them.
+    Flow control limits the unread bytes, but not the number of events. So join small pieces if you keep them.
+
+    Attributes:
+        size: the bytes that the DATA takes from the flow-control windows, including padding. Return them by
+            `Connection.consumed`.
+        ends: whether the peer sends nothing more on the stream.
     """
 
     stream: Stream
@@ -90,7 +114,12 @@ class DataReceived:
 
 @dataclass(slots=True, eq=False, repr=False)
 class StreamReset:
-    """The stream was reset. fault: the rule that the peer broke, if this side has reset it; None if the peer has."""
+    """A stream was reset, by the peer or because the peer broke a rule.
+
+    Attributes:
+        code: the error code of the RST_STREAM frame.
+        fault: the rule that the peer broke, if this side has reset the stream. None if the peer has reset it.
+    """
 
     stream: Stream
     code: int
@@ -98,19 +127,23 @@ class StreamReset:
 
     @property
     def by_peer(self) -> bool:
-        """Whether the peer has reset it."""
+        """Whether the peer has reset the stream."""
         return self.fault is None
 
 
 @dataclass(slots=True, eq=False, repr=False)
 class WindowOpened:
-    """A stream whose user waits (`is_blocked`) may send again. None: this may apply to any stream."""
+    """A flow-control window has grown, so a stream that was blocked may send again.
+
+    Attributes:
+        stream: the stream that may send, or None if any blocked stream may.
+    """
 
     stream: Stream | None
 
 
 class SettingsReceived:
-    """The peer's SETTINGS arrived, the first ones or changes."""
+    """A SETTINGS frame of the peer has arrived, with its first settings or with changes."""
 
     __slots__ = ()
 
@@ -124,7 +157,7 @@ class PingAcknowledged:
 
 @dataclass(slots=True, eq=False, repr=False)
 class GoAwayReceived:
-    """The peer accepts no streams above `last_stream_id`. Lower ones continue."""
+    """The peer has sent GOAWAY: it accepts no streams above `last_stream_id`. The other streams continue."""
 
     last_stream_id: int
     code: int

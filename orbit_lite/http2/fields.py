@@ -1,16 +1,17 @@
-"""Header blocks: their fields, the rules of HTTP/2 for them (RFC 9113 §8), and a memory of repeated blocks.
+"""Encode, decode and validate header blocks (RFC 9113 §8), with a cache that makes repeated blocks cheap.
 
-A block means the same as long as the dynamic table does not change (RFC 7541 §2.3), and most blocks of a connection are
-repetitions: the same method, the same answer. So the memory maps bytes to fields and fields to bytes, separately for
-each table. Each remembered block also keeps what its reader found out (is it valid? which method is it?).
+Most blocks of a connection are repetitions: the same method, the same answer. A block means the same as long as HPACK's
+dynamic table does not change (RFC 7541 §2.3). So the cache (`HeaderMemory`) maps bytes to fields and fields to bytes,
+separately for each state of the table. A cached block also keeps what was found out about it, such as whether it is
+valid and which method it calls.
 
-The context of a trace differs in each block. So we send it last: such a block is a known one and one more field.
+The `traceparent` field differs in each block. We send it last, so that such a block is a cached block plus one field.
 
-A server's connections share one memory. Clients of the same kind send the same first blocks, so their connections share
-the tables and what was learned with them, and an idle connection holds no table of its own.
+A server's connections share one cache. Clients of the same kind send the same first blocks, so their connections share
+the tables and the cached blocks, and an idle connection holds no table of its own.
 
-Nearly all calls of a connection pass the same objects as their fields as earlier calls did. So a `ReadyBlock` is found
-by identity, without hashing ten pairs of text for each request, and a single `pack` writes it.
+Nearly all calls of a connection pass the very same tuple of fields as earlier calls did. So a `ReadyBlock` is found by
+identity, without hashing ten pairs of text for each request, and a single `pack` writes it.
 """
 
 from __future__ import annotations
@@ -39,11 +40,11 @@ __all__ = ["Fields", "HeaderBlock", "HeaderDecoder", "HeaderEncoder", "HeaderMem
 
 #: Largest block to remember, in bytes.
 _LARGEST = 1024 if FAST else -1
-#: Most bytes in memory. Each block and each table counts with its overhead.
+#: The most bytes in a HeaderMemory. Each block and each table counts with the overhead below.
 _ROOM = 1 << 20
 _BLOCK, _TABLE = 512, 1024
-#: Number of table changes from the start of a connection that are remembered. Later ones hardly ever match another
-#: connection's.
+#: Only this many table changes from the start of a connection are cached. Later changes hardly ever match those of
+#: another connection.
 _SHARED = 8
 
 #: Begins a traceparent of version 0 whose name and value are not indexed (RFC 7541 §6.2.3).
@@ -71,7 +72,7 @@ class Malformed(Exception):
 
 
 class HeaderBlock:
-    """The fields of one block. All repetitions share this object, so its reader may keep results in `memo`."""
+    """The decoded fields of a header block. Repetitions of a block share this object, so users may cache in `memo`."""
 
     __slots__ = ("_problems", "content_length", "fields", "is_oversized", "memo", "plain", "untraced")
 
@@ -80,7 +81,7 @@ class HeaderBlock:
         #: Whether it exceeds the limit that we advertised. The user of the connection should refuse it.
         self.is_oversized = is_oversized
         self.content_length: int | None = None
-        #: The kind of block that `check` confirmed, if nothing about it is unusual.
+        #: The kind that `check` confirmed. It stays None for an oversized or interim block, or with a content-length.
         self.plain: str | None = None
         #: Anything that the user of the connection learned from the fields.
         self.memo: Any = None
@@ -101,7 +102,7 @@ class HeaderBlock:
 
     @property
     def is_interim(self) -> bool:
-        """Whether this response is an interim one (RFC 9113 §8.1). Only for responses."""
+        """Whether this block is an interim (1xx) response (RFC 9113 §8.1). Ask this only of responses."""
         return self.fields[0][1].startswith("1")
 
     def _check(self, kind: str) -> str | None:
@@ -154,9 +155,13 @@ V = TypeVar("V")
 
 
 class _Lexicon(Generic[T, K, V]):
-    """A table and the blocks that were seen with it. known: blocks that do not change the table; steps: those that do.
+    """The cached header blocks for one state of HPACK's dynamic table.
 
-    depth: number of changes since the start of the connection.
+    Attributes:
+        table: that state of the table.
+        depth: how often the table has changed since the start of the connection.
+        known: the results for blocks that leave the table unchanged.
+        steps: the results for blocks that change the table, each with the lexicon of the new table.
     """
 
     __slots__ = ("depth", "known", "steps", "table")
@@ -173,9 +178,11 @@ _Said = _Lexicon[WriteTable, Fields, bytes]
 
 
 class HeaderMemory:
-    """Remembers header blocks for any number of connections. When it is full, it forgets everything.
+    """A cache of encoded and decoded header blocks, which connections can share. When it is full, it is cleared.
 
-    limit: advertised size of a header list in bytes. most: number of its fields.
+    Args:
+        limit: the largest size of a header list, in bytes, that the connections advertise.
+        most: the most fields that a header list may have.
     """
 
     __slots__ = ("_filled", "_left", "heard", "limit", "most", "said")
@@ -190,7 +197,7 @@ class HeaderMemory:
         self._left = _ROOM
 
     def keep(self, where: dict[K, V], key: K, value: V, size: int) -> None:
-        """Remember an entry of `size` bytes."""
+        """Store an entry in the dict `where`, and count its `size` in bytes. If the cache is full, clear it first."""
         self._left -= size
         if self._left < 0:
             self.forget()
@@ -200,14 +207,20 @@ class HeaderMemory:
         where[key] = value
 
     def forget(self) -> None:
-        """Forget everything. Connections keep their current tables and learn again."""
+        """Clear the cache. Connections keep their current HPACK tables, and fill the cache again."""
         for where in self._filled:
             where.clear()
         self._filled.clear()
         self._left = _ROOM
 
     def learn(self, here: _Lexicon[T, K, V], key: K, size: int, value: V, table: T) -> _Lexicon[T, K, V]:
-        """Remember a block of `size` bytes that led to `table`. Return where to look up the next block."""
+        """Cache the result of encoding or decoding a block, and return the lexicon in which to look up the next block.
+
+        Args:
+            here: the lexicon of the table with which the block was encoded or decoded.
+            size: the encoded block's size in bytes.
+            table: the table after the block.
+        """
         if table is here.table:
             if size <= _LARGEST:
                 self.keep(here.known, key, value, size + _BLOCK)
@@ -219,7 +232,7 @@ class HeaderMemory:
 
 
 class HeaderDecoder:
-    """Decodes the blocks that one connection receives."""
+    """Decodes the header blocks that one connection receives, from the cache if possible."""
 
     __slots__ = ("_here", "_memory", "_reader", "recall")
 
@@ -268,7 +281,7 @@ class HeaderDecoder:
         return HeaderBlock(fields, is_oversized=size > memory.limit or len(fields) > memory.most)
 
     def _traced(self, data: bytes) -> HeaderBlock | None:
-        """Return a request that is known but for the traceparent at its end; None for all others."""
+        """Decode a request's block that is a cached block followed by a traceparent. Return None for other blocks."""
         begin = len(data) - _TRACE_LENGTH
         if not data.startswith(_TRACE, begin - len(_TRACE)):
             return None
@@ -283,7 +296,7 @@ class HeaderDecoder:
 
 
 class HeaderEncoder:
-    """Encodes the blocks that one connection sends."""
+    """Encodes the header blocks that one connection sends, from the cache if possible."""
 
     __slots__ = ("_memory", "_writer", "lexicon")
 
@@ -322,11 +335,14 @@ class HeaderEncoder:
 
 
 class ReadyBlock:
-    """The encoded block of `fields`, valid while the encoder has the same `lexicon`.
+    """An encoded header block that a connection can send repeatedly, each time with a single `struct` call.
 
-    word: length and type of its HEADERS frame. write: returns that frame for `(word, flags, stream, block)`; if DATA
-    follows, it also takes `(…, size << 8, flags, stream)` and adds the head of the DATA frame. None if the block may
-    need more than one frame.
+    Attributes:
+        fields: the fields that the block encodes.
+        lexicon: the block may be reused while the encoder has this `lexicon`, that is, the same HPACK table.
+        word: the length and type of the block's HEADERS frame, as one number.
+        write: returns the HEADERS frame for `(word, flags, stream, block)`. With `before_data`, it also takes
+            `size << 8, flags, stream`, and adds the head of a DATA frame. None if the block may need several frames.
     """
 
     __slots__ = ("block", "fields", "lexicon", "word", "write")

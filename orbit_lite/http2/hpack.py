@@ -1,8 +1,9 @@
-"""HPACK (RFC 7541) by the hpack library, with immutable tables.
+"""Header compression (HPACK, RFC 7541) with immutable tables, so that the results for header blocks can be cached.
 
-The library's decoders and encoders change with each block. But the meaning of a block depends only on the table before
-it. So here a table is a value: reading or writing a block with one table gives the table for the next block. This
-allows remembering decoded blocks, and sharing them between connections whose peers send the same.
+The hpack library does the work, but its decoders and encoders change their state with each block. The meaning of a
+block depends only on the dynamic table before it. So here a table is a value: reading or writing a block with one table
+gives the table for the next block. Decoded blocks can then be cached, and shared between connections whose peers send
+the same blocks.
 """
 
 from __future__ import annotations
@@ -42,11 +43,11 @@ _STATIC = frozenset((name.decode("ascii"), value.decode("ascii")) for name, valu
 
 
 class HpackFault(Exception):
-    """The block cannot be decoded. From then on our copy of the peer's table is unreliable."""
+    """A header block cannot be decoded. From then on, our copy of the peer's dynamic table is unreliable."""
 
 
 class ListTooLarge(HpackFault):
-    """The fields of a block exceed the limit."""
+    """The decoded fields of a header block exceed the size limit."""
 
 
 # ---------------------------------------------------------------- reading
@@ -54,19 +55,31 @@ class ListTooLarge(HpackFault):
 
 @dataclass(slots=True, eq=False, repr=False)
 class ReadTable:
-    """The peer's dynamic table. entries: newest first. limit: bytes as §4.1 counts them."""
+    """One state of the HPACK dynamic table with which the peer encodes its header blocks.
+
+    Attributes:
+        entries: the names and values in the table, newest first.
+        limit: the table's largest size, in bytes as RFC 7541 §4.1 counts them.
+    """
 
     entries: tuple[tuple[bytes, bytes], ...] = ()
     limit: int = TABLE_SIZE
 
 
 class Reader:
-    """Decodes blocks in order. table: the table for the next block; the same object while nothing changes."""
+    """Decodes the peer's header blocks, in the order in which they were sent.
+
+    Args:
+        table: the dynamic table for the first block.
+        largest: the most bytes that the fields of one block may have, counted as in the table.
+
+    Attributes:
+        table: the dynamic table for the next block. It stays the same object until a block changes the table.
+    """
 
     __slots__ = ("_decoder", "_largest", "table")
 
     def __init__(self, table: ReadTable, largest: int) -> None:
-        """largest: limit for all fields of a block, counted as in the table."""
         self.table = table
         self._largest = largest
         self._decoder = decoder = Decoder(max_header_list_size=largest)
@@ -116,10 +129,15 @@ def _check_size_updates(block: bytes) -> bool:
 
 @dataclass(slots=True, eq=False, repr=False)
 class WriteTable:
-    """Our dynamic table in the peer's decoder. It only grows: a field that would push out an entry is not added.
+    """One state of the HPACK dynamic table with which we encode header blocks.
 
-    entries: oldest first. limit, room: its size in bytes, and what is left. updates: sizes that the next block must
-    announce first.
+    The table only grows: a field that would evict an entry is not added.
+
+    Attributes:
+        entries: the fields in the table, oldest first.
+        limit: the table's largest size in bytes.
+        room: the bytes that are still free.
+        updates: the table sizes that the next block must announce before its fields.
     """
 
     entries: Fields = ()
@@ -138,7 +156,11 @@ class WriteTable:
 
 
 class Writer:
-    """Encodes blocks in order. table: the table for the next block; the same object while nothing changes."""
+    """Encodes our header blocks, in the order in which they are sent.
+
+    Attributes:
+        table: the dynamic table for the next block. It stays the same object until a block changes the table.
+    """
 
     __slots__ = ("_encoder", "_entered", "table")
 

@@ -21,7 +21,7 @@ LARGEST_WINDOW = (1 << 31) - 1
 
 
 class DefaultLimit(int):
-    """A limit that nobody has set. It may give way where a limit that a program has set must hold."""
+    """The default value of a limit. The library may exceed such a default, but never a limit that a program has set."""
 
     __slots__ = ()
 
@@ -112,7 +112,7 @@ class Http2Config(Config):
 
     # Whether a request's path may lack its slash, against RFC 9113 §8.3.1. No setting: only grpcio's servers need it.
     _allows_bare_paths = False
-    # The least window with which a stream begins under a request_budget. No setting either.
+    # The smallest window with which a stream begins under a request_budget. This is no public setting either.
     _least_share = DEFAULT_WINDOW
 
     def __post_init__(self) -> None:

@@ -1,13 +1,15 @@
-"""Loans of flow control window for large messages and long links, from one budget for each connection.
+"""Bound the memory that flow-control windows commit, and still allow large messages and links with long round trips.
 
-An incomplete message lies in memory, and a window must have room for all of it. If every stream's window had room for
-the largest message, a client could fill the memory with messages that it never completes. So streams begin with small
-windows that fit into the budget all together. A larger message borrows what its window lacks, first come, first served,
-and returns it when it is complete. One loan is always granted, however large, so that no message waits for ever.
+An incomplete message is buffered in memory, and a window must have room for all of it. If every stream's window had
+room for the largest message, a client could fill the memory with messages that it never completes. So streams begin
+with small windows, which together fit into the connection's budget. A larger message *borrows* what its window lacks,
+first come, first served, and repays that *loan* when it is complete. If no other message has a loan, the loan is
+granted however large it is, so that no message waits for ever.
 
-The rest of the budget may *stretch* the windows of streams that are being read, on clients too. A reader may stop at
-any time and leave its window full. So stretches also come out of a `Reserve`, which all connections of one owner share.
-A stream gets only a part of what the others have left, and gives back as it is read. So busy streams get equal shares.
+The rest of the budget may *stretch* (enlarge) the windows of streams that are being read, on clients too. A reader may
+stop at any time and leave its window full. So stretches also count against a `Reserve`, which all connections of one
+server, pool or channel share. A stream gets only a part of what the other streams have left, and gives back any excess
+as it is read. So busy streams end up with equal shares.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ _RESERVE_SHARE = 1 / 8
 
 @dataclass(slots=True)
 class Reserve:
-    """The bytes by which the windows of a server, a pool or a channel may still be stretched."""
+    """The bytes by which all flow-control windows of a server, a pool or a channel may still grow, in total."""
 
     free: float = math.inf
 
@@ -40,9 +42,13 @@ def first_window(config: Http2Config) -> int:
 
 
 class Lending:
-    """The loans of one connection, in bytes, by stream id.
+    """Keeps account of the extra flow-control window that one connection's streams have borrowed from its budget.
 
-    windows (an argument of several methods): bytes of the budget that the windows of all open streams take.
+    Several methods take `windows`: the bytes of the budget that the initial windows of all open streams take.
+
+    Args:
+        budget: the connection's budget in bytes, or None for no limit.
+        reserve: a limit on stretched windows that several connections share.
     """
 
     __slots__ = ("_budget", "_messages", "_reserve", "_stretched", "_waiting", "lent")
@@ -56,12 +62,15 @@ class Lending:
         self._waiting: dict[int, int] = {}
 
     def ask(self, stream_id: int, size: int, windows: int) -> bool:
-        """Return whether the rest of a message is lent now. If not, `next` grants it when its turn comes."""
+        """Ask to borrow `size` bytes of window for the rest of a message. Return whether the loan is granted now.
+
+        Otherwise the stream joins the queue, and `next` grants the loan when its turn comes.
+        """
         self._waiting.setdefault(stream_id, size)
         return len(self._waiting) == 1 and self.next(windows) is not None
 
     def next(self, windows: int) -> tuple[int, int] | None:
-        """Grant the loan that has waited for longest, if there is room. Return its stream and size, or None."""
+        """Grant the loan that has waited longest, if the budget has room. Return its stream id and size, or None."""
         for stream_id, size in self._waiting.items():
             before = self._messages.get(stream_id, 0)
             is_alone = len(self._messages) == bool(before)
@@ -74,11 +83,11 @@ class Lending:
         return None
 
     def has_loan(self, stream_id: int) -> bool:
-        """Return whether the stream's current message has a loan."""
+        """Return whether the stream's current message has borrowed window."""
         return stream_id in self._messages
 
     def is_waiting(self, stream_id: int) -> bool:
-        """Return whether the stream waits for a loan."""
+        """Return whether the stream is in the queue to borrow window."""
         return stream_id in self._waiting
 
     def repay(self, stream_id: int) -> int:
@@ -89,10 +98,10 @@ class Lending:
         return size
 
     def stretch(self, stream_id: int, size: int, windows: int, returnable: int = 0) -> int:
-        """Return the change of a stream's window toward a stretch of `size` bytes in total.
+        """Move a stream's extra window toward `size` bytes, as far as its share allows. Return the change in bytes.
 
         Args:
-            returnable: the most that the window can shrink, since the peer has not been offered these bytes again.
+            returnable: the most that the window can shrink now: the bytes read but not yet offered to the peer again.
         """
         before = self._stretched.get(stream_id, 0)
         of_budget = (self._budget - self.lent - windows + before) * _BUDGET_SHARE
@@ -105,7 +114,7 @@ class Lending:
         return change
 
     def end(self, stream_id: int) -> None:
-        """Take back everything that a stream had."""
+        """Take back all window that a finished stream has borrowed, for its message and as a stretch."""
         self.repay(stream_id)
         stretch = self._stretched.pop(stream_id, 0)
         self.lent -= stretch

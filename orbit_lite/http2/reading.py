@@ -1,10 +1,10 @@
 """Read what the peer of a connection sends: bytes in, events out (RFC 9113).
 
-`receive` accepts any bytes. Invalid ones cause a `ConnectionFailed` event, never an exception. The reader also watches
-the peer's time limits: call `handle_timer` at `next_timer`.
+`receive` accepts any bytes. Invalid bytes cause a `ConnectionFailed` event, never an exception. The reader also watches
+the peer's time limits: call `handle_timer` at the time that `next_timer` returns.
 
-Long DATA is copied once, straight from the caller's buffer: the frames of a stream that follow each other in one read
-become one event, and of an incomplete frame it has what has arrived.
+Long DATA is copied only once, straight from the caller's buffer. Consecutive DATA frames of one stream in one read
+become one event. That event also includes the part of an incomplete frame that has arrived so far.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ __all__ = ["FrameReader"]
 _TURN_BYTES = 64 * 1024
 _CHEAP = 4 * 1024
 _TURN_REQUESTS = 32
-#: Bytes from which a read is parsed where it lies, since it probably has long DATA.
+#: A read of at least this many bytes is parsed without a copy, since it probably has long DATA.
 _IN_PLACE = 32 * 1024
 #: Most gaps between stream ids that are remembered.
 _GAPS = 16
@@ -57,7 +57,7 @@ _NO_REQUESTS: dict[int, RequestReceived] = {}
 
 
 class FrameReader:
-    """Reads everything that one connection receives."""
+    """Parses the bytes that one connection receives into events, and updates the connection's state."""
 
     __slots__ = (
         "_began",
@@ -87,7 +87,7 @@ class FrameReader:
         self._events = _NONE  # what the current call of `receive` or `handle_timer` returns
         self._requests = _NO_REQUESTS  # requests in `_events` that still take DATA from the same read
         self._decoder = HeaderDecoder(connection.memory)
-        self._pattern: Pattern | None = None  # the last run's pattern
+        self._pattern: Pattern | None = None  # what the last calls on the fast path had in common (whole.py)
         self._gaps: tuple[range, ...] = ()  # ids that the peer skipped: closed, but never opened (RFC 9113 §5.1.1)
         # The beginning of an incomplete frame; with has_more, everything from _pending_at on.
         self._pending: bytes | bytearray = b""
@@ -103,7 +103,10 @@ class FrameReader:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the peer has to complete something, so that `next_timer` returns a time."""
+        """Whether a time limit is running, because the peer owes a preface, an acknowledgement, or the rest of a frame.
+
+        The rest of a header block counts too. While this is True, `next_timer` returns a time.
+        """
         h2 = self.connection
         return (
             not h2.is_ready
@@ -129,7 +132,7 @@ class FrameReader:
         return min(times, default=None)
 
     def handle_timer(self, now: float) -> list[Event]:
-        """Return the events for time limits that have passed."""
+        """Fail the connection if one of the peer's time limits has passed. Return the events, which may be none."""
         h2 = self.connection
         self._events = []
         due = self.next_timer()
@@ -159,7 +162,7 @@ class FrameReader:
         budgets.received += len(data)
         start = 0
         whole: bytes | memoryview
-        if self._cut is not None and len(data) < self._cut[0]:  # the frame's time goes on
+        if self._cut is not None and len(data) < self._cut[0]:  # the frame's time limit keeps running
             self._read_rest_of_frame(data, self._cut)
             self._events = _NONE
             return events
@@ -207,9 +210,9 @@ class FrameReader:
         return events
 
     def _extend_incomplete_frame(self, data: bytes | memoryview) -> bool:
-        """Keep the bytes in place, and return True, if the pending frame is still incomplete with them.
+        """Append `data` to the buffered frame and return True, if that frame is still incomplete with these bytes.
 
-        To join each piece with all that came before would cost the square of the frame's size.
+        Appending in place avoids copying all earlier bytes for each piece, which would take quadratic time.
         """
         if self.has_more or self._waits_for_preface or len(self._pending) < 9:
             return False
@@ -241,7 +244,10 @@ class FrameReader:
         self._events.append(ConnectionFailed(fault.code, fault.reason))
 
     def _read_frames(self, data: bytes | memoryview, at: int, events: list[Event]) -> int:
-        """Read all complete frames from `at` on. Return where the rest begins."""
+        """Read the complete frames from position `at` on, and return where the unread bytes begin.
+
+        After a limited amount of work, this stops early and sets `has_more`.
+        """
         h2, size, pattern = self.connection, len(data), self._pattern
         last_turn, requests = at + _TURN_BYTES, 0
         if (
@@ -308,7 +314,7 @@ class FrameReader:
         return at
 
     def _read_rare(self, kind: int, stream_id: int, flags: int, payload: bytes) -> None:
-        """Read CONTINUATION, frames without content, and anything before the peer's SETTINGS."""
+        """Read a CONTINUATION frame, a control frame, or any frame that arrives before the peer's first SETTINGS."""
         h2 = self.connection
         if not h2.is_ready and (kind != wire.SETTINGS or flags & wire.ACK):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame was not SETTINGS")
@@ -320,7 +326,7 @@ class FrameReader:
     # ---------------------------------------------------------------- DATA
 
     def _is_plain(self, stream_id: int, flags: int, size: int) -> bool:
-        """Return whether `size` bytes of DATA have no padding and break no rule, so that they may be joined and cut."""
+        """Return whether `size` bytes of DATA have no padding and break no rule, so frames may be joined or split."""
         h2 = self.connection
         stream = h2.streams.get(stream_id)
         return (
@@ -335,11 +341,13 @@ class FrameReader:
         )
 
     def _read_long_data(self, data: bytes | memoryview, begin: int, length: int, flags: int, stream_id: int) -> int:
-        """Read a plain DATA frame and those that continue it, as far as they have arrived. Return where they end.
+        """Read a long DATA frame and the stream's DATA frames directly after it, as one piece. Return where they end.
+
+        The first frame must have passed `_is_plain`. The last frame may be incomplete.
 
         Args:
             begin: where the first frame's content begins.
-            length: the bytes of that content.
+            length: the number of bytes in that content.
         """
         h2 = self.connection
         view = memoryview(data)
@@ -367,7 +375,7 @@ class FrameReader:
         return min(end, size)
 
     def _read_rest_of_frame(self, data: bytes | memoryview, cut: tuple[int, int, int]) -> int:
-        """Continue the DATA frame that the last read has cut. Return where the DATA ends."""
+        """Read more of the DATA frame that was incomplete at the end of the last read. Return where the DATA ends."""
         length, flags, stream_id = cut
         if stream_id not in self.connection.streams:  # we have reset it meanwhile
             self.connection.remember(stream_id)
@@ -434,7 +442,7 @@ class FrameReader:
         if probe is not None and size:
             if probe.round_trip:
                 probe.arrived(size, h2.now)
-            if h2.config.request_budget is None and probe.received(size, h2.now):  # a server counts only what was read
+            if h2.config.request_budget is None and probe.received(size, h2.now):  # with a budget, `reopen` counts
                 h2.ping(PROBE)
 
     def _add_data(self, stream: Stream, data: bytes, size: int, ends: bool) -> None:
@@ -460,7 +468,7 @@ class FrameReader:
             raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"{what} on closed stream {stream_id}")
 
     def _answer_late_frame(self, stream_id: int) -> None:
-        """Reset a stream once on which the peer sends after its own reset (RFC 7540 §5.1)."""
+        """Send RST_STREAM, only once, if the peer sends on a stream that it has reset itself (RFC 7540 §5.1)."""
         h2 = self.connection
         if h2.reset_ids[stream_id]:
             h2.out += wire.reset_frame(stream_id, ErrorCode.STREAM_CLOSED)
@@ -469,7 +477,7 @@ class FrameReader:
     # ---------------------------------------------------------------- header blocks
 
     def _read_headers(self, stream_id: int, flags: int, data: bytes) -> None:
-        """Read the content of a HEADERS frame with padding or a priority, or of one that CONTINUATION follows."""
+        """Read the content of a HEADERS frame that has padding or a priority, or that CONTINUATION frames follow."""
         h2 = self.connection
         begin = 0
         end = len(data)

@@ -43,7 +43,10 @@ class PeerSettings:
 
 
 def read_settings(payload: bytes, *, from_server: bool) -> Iterator[tuple[int, int]]:
-    """Yield identifiers and values of a SETTINGS frame, also unknown ones. Raises ConnectionFault if one is invalid."""
+    """Yield the identifier and value of each setting in a SETTINGS frame, also of unknown settings.
+
+    Raises ConnectionFault for an invalid value.
+    """
     for name, value in SETTING.iter_unpack(payload):
         if name == INITIAL_WINDOW_SIZE and value > LARGEST_WINDOW:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, f"SETTINGS_INITIAL_WINDOW_SIZE of {value}")

@@ -1,6 +1,6 @@
 """The state of one stream: which sides are open (RFC 9113 §5.1), and both flow control windows (§5.2).
 
-Two flags represent the RFC's states: open (both), half-closed (one of them), closed (none).
+The flags `can_send` and `can_receive` represent the RFC's states: open (both set), half-closed (one), closed (neither).
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ __all__ = ["CLOSED", "Stream", "closed"]
 
 
 class Stream:
-    """One stream."""
+    """The state of one HTTP/2 stream: which sides may still send, and its two flow-control windows."""
 
     __slots__ = (
         "can_receive",
@@ -28,7 +28,7 @@ class Stream:
         self.id = stream_id
         #: Whether this side may still send: it has sent neither END_STREAM nor RST_STREAM.
         self.can_send = True
-        #: The same for the peer.
+        #: Whether the peer may still send.
         self.can_receive = True
         #: Bytes of DATA that the peer's window allows; negative if the peer has shrunk it (§6.9.2).
         self.send_window = send_window
@@ -56,7 +56,7 @@ class Stream:
 
 
 def closed(stream_id: int) -> Stream:
-    """Return the state of a stream that has ended."""
+    """Return a new Stream object in the closed state."""
     stream = Stream(stream_id, 0, 0)
     stream.can_send = stream.can_receive = False
     return stream

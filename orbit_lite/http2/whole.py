@@ -1,10 +1,11 @@
-"""Fast path: read a run of unary requests or responses, each in one step, if its two or three frames arrived together.
+"""A fast path that reads a small unary request or response in one step, if its two or three frames arrived together.
 
-`FrameReader` looks at each frame. This path skips none of its checks: remembered header blocks have passed them before,
-and everything unusual is left to `FrameReader`. tests/http2/test_whole.py compares both ways.
+`FrameReader` looks at each frame separately. This path skips none of its checks: cached header blocks have passed them
+before, and everything unusual is left to `FrameReader`. tests/http2/test_whole.py compares both ways.
 
-The calls of a run have equal header blocks, so one `unpack` reads a HEADERS frame and the head of its DATA. A pattern
-holds what they have in common. The next read usually begins with the same, so the reader keeps the last pattern.
+A *run* is a series of such calls with equal header blocks, so one `unpack` reads a HEADERS frame and the head of its
+DATA frame. A *pattern* holds the bytes that the calls of a run have in common. The next read usually begins with the
+same bytes, so the reader keeps the last pattern.
 """
 
 from __future__ import annotations
@@ -34,11 +35,16 @@ _DATA, _LAST_DATA = DATA << 8, DATA << 8 | END_STREAM
 
 
 class _Frame:
-    """A HEADERS frame with a remembered block.
+    """The expected bytes of a HEADERS frame with a cached header block, for comparing with received bytes.
 
-    start: its length, type and flags. size: its bytes. read: returns start, stream id and `block` from the bytes at a
-    position. If DATA follows, `size` and `read` include that frame's head: its length, type and flags, and stream id.
-    The length's first byte, which must be 0, then counts as the end of `block`.
+    If a DATA frame follows, `size` and `read` also cover the head of that frame.
+
+    Attributes:
+        start: the frame's first five bytes: length, type and flags.
+        block: the header block. If DATA follows, a zero is appended: the first byte of that frame's length must be 0.
+        size: the number of bytes that `read` covers.
+        read: unpacks start, stream id and block at a position of a buffer. If DATA follows, it also unpacks that
+            frame's length, its type with its flags, and its stream id.
     """
 
     __slots__ = ("block", "read", "size", "start")
@@ -57,7 +63,13 @@ _frame = lru_cache(256)(_Frame)
 
 @dataclass(slots=True, eq=False, repr=False)
 class Requests:
-    """The pattern of requests. It is valid while the decoder has the same `recall`."""
+    """Reads consecutive small requests that have the same cached header block.
+
+    Attributes:
+        recall: the decoder's cache lookup. This object is valid only while the decoder has the same `recall`.
+        head: the decoded header block.
+        first: the expected bytes of each request's HEADERS frame.
+    """
 
     recall: Recall
     head: HeaderBlock
@@ -93,7 +105,15 @@ class Requests:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Responses:
-    """The pattern of responses, with the same interface."""
+    """Reads consecutive small responses that have the same cached header block and trailers.
+
+    Attributes:
+        recall: the decoder's cache lookup. This object is valid only while the decoder has the same `recall`.
+        head: the decoded header block.
+        first: the expected bytes of each response's first HEADERS frame.
+        tail: the decoded trailers.
+        last: the expected bytes of the HEADERS frame with the trailers.
+    """
 
     recall: Recall
     head: HeaderBlock
@@ -102,7 +122,7 @@ class Responses:
     last: _Frame
 
     def read(self, h2: Connection, events: list[Event], data: bytes, begin: int, most: int) -> int:
-        """Read responses from `begin` on, and return where they end. `most` does not apply: we have asked for each."""
+        """Read responses from `begin` on, and return where they end. `most` is ignored, since we asked for each."""
         first, last, at, streams = self.first, self.last, begin, h2.streams
         step, rest, read, read_last = first.size, last.size, first.read, last.read
         size = len(data) - rest
@@ -137,14 +157,17 @@ Pattern: TypeAlias = Requests | Responses
 
 
 def may_be_whole(data: bytes | memoryview, end: int) -> bool:
-    """Return whether the frame behind a header block, which ends at `end`, is short enough for a pattern."""
+    """Return whether the frame after a header block, which ends at `end`, is short enough for this fast path."""
     return end + 9 <= len(data) and HEAD.unpack_from(data, end)[0] >> 8 <= _WHOLE
 
 
 def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: bool) -> Pattern | None:
-    """Return the pattern of the call whose first header block is `data[begin:end]`, or None if it has none.
+    """Return a fast-path reader for calls like the one whose first header block is `data[begin:end]`, or None.
 
-    recall: see `HeaderDecoder`. END_HEADERS must be the only flag of the block's frame.
+    END_HEADERS must be the only flag of the block's frame.
+
+    Args:
+        recall: returns the cached header block for its bytes, or None. It is `HeaderDecoder.recall`.
     """
     block = data[begin:end]
     head = recall(block)
@@ -162,7 +185,12 @@ def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: boo
 
 
 def _account_for_run(h2: Connection, useful: int, size: int) -> None:
-    """Count a run. useful: its bytes without the heads of frames. size: its DATA, which the window gets back."""
+    """Update the connection's abuse budgets and its receive window for calls that the fast path has read.
+
+    Args:
+        useful: the calls' bytes, without the heads of their frames.
+        size: the bytes of their DATA, which are returned to the window at once.
+    """
     h2.budgets.useful += useful
     h2.budgets.empty_frames = 0
     h2.receive_window -= size

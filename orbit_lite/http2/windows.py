@@ -1,11 +1,12 @@
 """Measure how large receive windows should be: the bytes that the path carries in one round trip.
 
-This is the bandwidth-delay product. A PING is sent with the first DATA that arrives. The DATA that arrives until its
-answer came in one round trip. If that filled most of the window, the window was the limit, and it doubles. gRPC's other
-implementations measure the same way.
+This is the bandwidth-delay product. A PING is sent when DATA arrives. All DATA that arrives before the PING's answer
+came within one round trip. If that DATA filled most of the window, the window was the limit, so it doubles. gRPC's
+other implementations measure the same way.
 
-On a long link, doubling takes seconds. So the probe also multiplies the rate at which DATA arrives by the round trip,
-which tells from the first burst what the link needs. That estimate may be too high, so it only sizes loans (`lending`).
+On a link with a long round trip, doubling takes seconds. So the probe also multiplies the rate at which DATA arrives by
+the round-trip time, which gives an estimate from the first burst. That estimate may be too high, so it only sizes the
+extra window that streams borrow (lending.py).
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ __all__ = ["PROBE", "BandwidthProbe"]
 
 #: The eight bytes that identify a probe's PING.
 PROBE = b"bdpprobe"
-#: Seconds without a probe once two in a row have found the window large enough. Else each long message causes a PING.
+#: Seconds to pause after two probes in a row found the window large enough. Otherwise each long message causes a PING.
 _REST = 0.1
 #: Fewest bytes and seconds from which a rate is computed.
 _SAMPLE_BYTES = 20 * 1024
@@ -22,7 +23,12 @@ _SAMPLE_TIME = 0.001
 
 
 class BandwidthProbe:
-    """The measurement of one connection. window: current size of its receive windows. largest: their limit."""
+    """Measures one connection's bandwidth-delay product, to decide how large its receive windows should be.
+
+    Args:
+        window: the current size of the streams' receive windows.
+        largest: the size beyond which the windows must not grow.
+    """
 
     __slots__ = (
         "_burst",
@@ -55,7 +61,7 @@ class BandwidthProbe:
             self.round_trip = seconds
 
     def arrived(self, size: int, now: float) -> None:
-        """Count DATA for the rate, as soon as it arrives."""
+        """Update the estimate `needed` from the rate of DATA. Call this as soon as `size` bytes arrive."""
         if now - self._burst_at > self.round_trip / 4:  # else the pause before a burst would hide its rate
             self._burst = 0
             self._burst_at = now
