@@ -41,7 +41,11 @@ _LONG = 4.0
 
 
 class _Request(Call):
-    """A request with its size. is_moving: its bytes are on their way, and will arrive."""
+    """A Raft request on the simulated network, with its size in bytes.
+
+    Attributes:
+        is_moving: whether the request's bytes are on their way, and will arrive.
+    """
 
     def __init__(self, source: _Member, target: _Member, size: int, ask: Callable[[], Awaitable[object]]) -> None:
         self.size = size
@@ -98,7 +102,7 @@ class _Transport(MemoryTransport):
 
 
 class _ReportingTransport(_Transport):
-    """Also reports whose bytes move, as `GrpcRaftTransport` does. It has no streams."""
+    """A transport that also reports to which peers data is flowing, as `GrpcRaftTransport` does. It has no streams."""
 
     def _post_entries(self, *_: object) -> bool:
         return False
@@ -114,7 +118,11 @@ class _ReportingTransport(_Transport):
 
 
 class _Member:
-    """A node in its process, and its state machine. apply_seconds: how long each command blocks the process."""
+    """A Raft node in a simulated process. It is also the node's state machine.
+
+    Attributes:
+        apply_seconds: how long each command blocks the process.
+    """
 
     def __init__(self, node_id: NodeId, founders: list[NodeId], network: Network[_Member], process: Process) -> None:
         self.name = node_id.key
@@ -140,7 +148,7 @@ class _Member:
 
 
 class MajoritySimulation(Driver):
-    """Three or more members with the default settings, and one of HARDSHIPS."""
+    """Checks that three or more Raft nodes with default settings make progress under one fault of `HARDSHIPS`."""
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
         super().__init__(seed, nodes, Plan(1 << 62, 1, plan.actions), traced=traced)

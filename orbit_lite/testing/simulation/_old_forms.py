@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.testing.simulation`."""
+"""Keeps the deprecated call signatures of `explain` and `Summary` working, with a warning."""
 
 from __future__ import annotations
 

@@ -34,7 +34,12 @@ def fit_for_load(config: RaftConfig) -> RaftConfig:
 
 @dataclass(frozen=True)
 class ProgressChecks:
-    """Acts as an operator would. nodes: all that still have their stores. patience: seconds for each step."""
+    """Checks that learners become voters after the faults have ended, by asking the leader as an operator would.
+
+    Attributes:
+        nodes: all nodes that still have their stores.
+        patience: the seconds that each step may take.
+    """
 
     world: World
     network: Network
@@ -96,7 +101,7 @@ class ProgressChecks:
 
 
 def _ask(leader: SimulatedNode, member: Member) -> str:
-    """Ask for a change, and return why it is not complete."""
+    """Ask the leader for a change of the membership, and return why the change is not complete yet."""
     try:
         leader.change(member, member.node_id)
     except (ChangeRefused, NotLeader) as error:

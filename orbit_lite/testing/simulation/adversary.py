@@ -48,7 +48,11 @@ def worst_config(config: RaftConfig, luck: Callable[[], float]) -> RaftConfig:
 
 
 class Adversary:
-    """clients: they read at the oldest leader and write at the newest, and are part of the recorded history."""
+    """Arranges sequences of faults around the Raft leader that random faults seldom produce.
+
+    Attributes:
+        clients: clients that read at the oldest leader and write at the newest. They are part of the recorded history.
+    """
 
     def __init__(self, simulation: Simulation) -> None:
         self.simulation = simulation
@@ -129,7 +133,10 @@ class Adversary:
         return True
 
     def _quick_restarts(self, leader: SimulatedNode) -> bool:
-        """Do the same, and restart the others, so that they forget the leader before that voter campaigns."""
+        """Cut one voter off from the leader, and restart the other voters so that they forget the leader.
+
+        The restarts are timed to come before the cut-off voter campaigns.
+        """
         others = self._others(leader)
         if len(others) < 2:
             return False
@@ -197,7 +204,11 @@ class Adversary:
 
 
 class _LeadersClient(SimulatedClient):
-    """Acts while several nodes believe that they lead. reads: reads at the oldest one, else writes at the newest."""
+    """A client that acts only while several nodes believe that they lead.
+
+    Args:
+        reads: if true, the client reads at the oldest leader. If false, it writes at the newest leader.
+    """
 
     def __init__(self, *arguments: Any, reads: bool, **options: Any) -> None:
         super().__init__(*arguments, **options)

@@ -92,7 +92,12 @@ def run_seed(
 
 @old_calls.explain
 def explain(report: Report, *, attempts: int = 300, run: Run = run_seed, **options: Any) -> Report:
-    """Return the shortest run found that breaks the same rule, with its trace. run, options: as for `run_seeds`."""
+    """Shrink a failed run, and return the report of the shortest run found that breaks the same rule, with its trace.
+
+    Args:
+        attempts: the most runs to try.
+        run: runs one seed with the `options`, as for `run_seeds`.
+    """
     run = partial(run, report.seed, report.nodes, **options)
     shortest = shrink(report, lambda plan: run(plan=plan), attempts=attempts)
     return run(plan=shortest.plan, traced=True)
@@ -101,7 +106,12 @@ def explain(report: Report, *, attempts: int = 300, run: Run = run_seed, **optio
 @old_calls.summary
 @dataclass(slots=True)
 class Summary:
-    """The sums over a batch. expected: faults and effects that should occur. coverage: how often each did."""
+    """The totals over a batch of simulation runs.
+
+    Attributes:
+        expected: the faults and effects that should occur.
+        coverage: how often each fault and effect occurred.
+    """
 
     expected: Sequence[str] = (*KINDS, *EFFECTS)
 
@@ -127,10 +137,12 @@ class Summary:
 def run_seeds(
     seeds: Iterable[int], *, jobs: int = 1, run: Run = run_seed, **options: Any
 ) -> Generator[Report, None, None]:
-    """Run many seeds, and yield reports in the order of the seeds. jobs: processes; `close` ends them.
+    """Run many seeds, and yield their reports in the order of the seeds.
 
-    run: runs one seed with the options, such as `run_seed` or `run_bank`. With more than one process, state machine and
-    workload must be importable, as for `multiprocessing`.
+    Args:
+        jobs: the number of processes. Closing the generator ends them. With more than one process, the state machine
+            and the workload must be importable, as for `multiprocessing`.
+        run: runs one seed with the `options`, such as `run_seed` or `run_bank`.
     """
     run = partial(_run_briefly, run, **options)
     if jobs == 1:

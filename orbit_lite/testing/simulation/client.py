@@ -30,7 +30,11 @@ BACK_OFF = 0.15  # most seconds until a refused attempt is repeated
 
 
 class Attempt:
-    """One attempt of an operation. floor: the highest index acknowledged to any client before the operation began."""
+    """One attempt of a client's operation at one node.
+
+    Attributes:
+        floor: the highest log index that was acknowledged to any client before the operation began.
+    """
 
     __slots__ = ("client", "command", "floor", "number", "operation", "seq")
 
@@ -45,7 +49,12 @@ class Attempt:
 
 @dataclass(eq=False, repr=False)
 class SimulatedClient:
-    """calls: the recorded history. acknowledged: returns the highest index acknowledged to any client."""
+    """A client of a simulated Raft cluster, which runs one operation at a time and records the results.
+
+    Attributes:
+        acknowledged: returns the highest log index that was acknowledged to any client.
+        calls: the recorded history.
+    """
 
     name: str
     world: World

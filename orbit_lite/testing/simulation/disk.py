@@ -29,7 +29,11 @@ def checksum(data: bytes) -> str:
 
 @dataclass(slots=True, eq=False)
 class Write:
-    """One transaction. snapshot: a snapshot of our own state, with its bytes and the first index that the log keeps."""
+    """One atomic write to a simulated disk.
+
+    Attributes:
+        snapshot: a snapshot of the node's own state: its metadata, its bytes, and the first index that the log keeps.
+    """
 
     hard_state: HardState | None = None
     entries: Sequence[LogEntry] = ()
@@ -41,8 +45,9 @@ class Write:
 class SimulatedDisk(MemoryLogStore):
     """The disk of one node. All its attributes and queries describe durable data.
 
-    fails_next: why the next write fails, or None. failed: a write failed, and the disk refuses others until it is
-    reopened.
+    Attributes:
+        fails_next: why the next write fails, or None.
+        failed: whether a write has failed. The disk then refuses writes until it is reopened.
     """
 
     def __init__(self, store_id: str, stored: Stored = Stored()) -> None:  # noqa: B008  (frozen)
@@ -114,7 +119,7 @@ class SimulatedDisk(MemoryLogStore):
         return self._apply(write)
 
     def save(self, **parts: Any) -> bool:
-        """Begin a write and finish it. parts: as for `LogStore.save`."""
+        """Begin a write and finish it at once. Takes the arguments of `LogStore.save`."""
         self.begin(write := Write(**parts))
         return self.finish(write)
 

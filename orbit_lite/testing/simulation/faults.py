@@ -43,8 +43,9 @@ def draw_actions(simulation: Simulation) -> Iterator[Action]:
 class Faults:
     """Applies actions to a simulation, and reverts them later.
 
-    wiped: members that lost their store and are not removed yet. There is at most one, because a cluster whose majority
-    loses its stores is lost.
+    Attributes:
+        wiped: members that lost their store and are not removed yet. There is at most one, because a cluster whose
+            majority loses its stores is lost.
     """
 
     def __init__(self, simulation: Simulation) -> None:
@@ -157,7 +158,7 @@ class Faults:
         self.network.cut(between([node.name], self.names), seconds)
 
     def _split(self, names: list[str], sides: int, length: float) -> str:
-        """Cut the links between two sides. sides: has a bit for each name."""
+        """Cut the links between two groups of nodes. Bit n of `sides` says to which group `names[n]` belongs."""
         side = [name for place, name in enumerate(names) if sides >> place & 1]
         return self._cut(between(side, [name for name in names if name not in side]), length)
 
@@ -339,7 +340,10 @@ def _describe(hit: list[Link], seconds: float) -> str:
 
 
 def weather(bad: float, slow: float, late: float) -> Weather:
-    """Return weather with up to 15 % lost, 10 % doubled and 4 % late messages; half of the draws of `bad` lose none."""
+    """Map three random numbers to network conditions with up to 15 % lost, 10 % doubled and 4 % late messages.
+
+    No message is lost if `bad` is at most 0.5.
+    """
     trouble = max(0.0, bad - 0.5) * 2
     return Weather(
         lost=trouble * 0.15,

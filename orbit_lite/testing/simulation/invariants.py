@@ -88,7 +88,7 @@ def _voted(voter: SimulatedNode, candidate: SimulatedNode, term: int) -> bool:
 
 @dataclass(slots=True)
 class _Mirror:
-    """What the rules know of one node: the terms of its log, and what it last reported."""
+    """The checker's copy of one node's state: the terms of its log, and what the node last reported."""
 
     term: int = 0
     vote: NodeId | None = None
@@ -114,9 +114,11 @@ class _Mirror:
 
 
 class Invariants:
-    """All rules for one run. Every method raises Violation.
+    """Checks all rules of Raft during one run. Every method raises Violation if a rule is broken.
 
-    leaders: by term. acknowledged_index: the highest index of an acknowledged write.
+    Attributes:
+        leaders: the leader of each term.
+        acknowledged_index: the highest index of an acknowledged write.
     """
 
     def __init__(self, world: World) -> None:
@@ -231,7 +233,11 @@ class Invariants:
         return mirror.snapshot.configuration if mirror.snapshot is not None else None
 
     def saved(self, node: SimulatedNode, ready: Ready, intact: bool) -> None:
-        """Take note of a durable Ready. intact: whether its snapshot, if any, was installed."""
+        """Record that a node has written a `Ready` to its disk.
+
+        Args:
+            intact: whether the Ready's snapshot, if any, was installed.
+        """
         if ready.install is not None and intact:
             mirror = self._mirrors[node.node_id]
             mirror.snapshot = ready.install
@@ -242,7 +248,7 @@ class Invariants:
     # ---------------------------------------------------------------- what a node shows
 
     def observe(self, node: SimulatedNode) -> None:
-        """Check a node that may have changed."""
+        """Check a node's term, vote, role, commit index and configuration against their earlier values."""
         core, mirror = node.core, self._mirrors[node.node_id]
         term, vote, commit, role = core.term, core.vote, core.commit, core.role
         if term != mirror.term or vote != mirror.vote:
@@ -398,7 +404,11 @@ class Invariants:
             self._fail("fresh read", node, f"reads at {index}; {attempt.floor} was acknowledged before the read began")
 
     def acknowledged(self, attempt: Attempt, index: int) -> None:
-        """Record an answer to a client. index: the write's log index; 0 for a read."""
+        """Record an answer to a client.
+
+        Args:
+            index: the write's log index, or 0 for a read.
+        """
         if index:
             self.acknowledged_index = max(self.acknowledged_index, index)
             self.acknowledgements.append((index, attempt.client.name, attempt.seq))

@@ -26,7 +26,13 @@ ILLEGAL: Final[Hashable] = object()
 
 @dataclass(frozen=True, slots=True)
 class Call(Generic[OperationT]):
-    """One operation of a client. start, end: times. end and result are None if the client never learned the outcome."""
+    """One operation of a client in a history.
+
+    Attributes:
+        start: when the operation began.
+        end: when the operation ended, or None if the client never learned the outcome.
+        result: the operation's result, or None if the client never learned the outcome.
+    """
 
     client: str
     operation: OperationT
@@ -52,13 +58,21 @@ class Model(Protocol[ModelT_contra]):
         ...
 
     def step(self, state: Hashable, operation: ModelT_contra, result: bytes | None, /) -> Hashable:
-        """Return the state after the operation, or ILLEGAL if it cannot have this result. result: None allows any."""
+        """Return the state after the operation, or ILLEGAL if the operation cannot have this result.
+
+        A result of None is unknown, so any result is allowed.
+        """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """ok: None if the search was given up. calls: the smallest part without an order, sorted by start."""
+    """The result of a linearizability check.
+
+    Attributes:
+        ok: whether the history is linearizable, or None if the search was given up.
+        calls: the smallest part of the history that has no valid order, sorted by start.
+    """
 
     ok: bool | None
     calls: tuple[Call[object], ...] = ()
@@ -73,7 +87,11 @@ class Verdict:
 def check_linearizability(
     history: Iterable[Call[OperationT]], model: Model[OperationT], *, limit: int = 1_000_000
 ) -> Verdict:
-    """Search for an order. limit: how many configurations of a part to visit before giving up."""
+    """Search for a sequential order of the calls that explains every result and respects their times.
+
+    Args:
+        limit: how many search states to visit for each partition before giving up.
+    """
     parts: dict[Hashable, list[Call[OperationT]]] = {}
     for call in history:
         parts.setdefault(model.partition(call.operation), []).append(call)
@@ -106,10 +124,11 @@ def _until(part: Sequence[Call[OperationT]], time: float) -> list[Call[Operation
 
 
 def _has_order(calls: Sequence[Call[OperationT]], model: Model[OperationT], limit: int) -> bool | None:
-    """Search one part. calls: sorted by start.
+    """Return whether the calls of one partition have a valid order, or None if the search reaches `limit`.
 
-    Starts and ends are in one doubly linked list, sorted by time. A call that is taken leaves the list with its end,
-    and returns when the search goes back. Calls that start before the first end could be next.
+    The calls must be sorted by start. Starts and ends are in one doubly linked list, sorted by time. A call that is
+    taken leaves the list with its end, and returns when the search backtracks. Calls that start before the first end
+    could be next.
     """
     events = [(call.start, 0, number) for number, call in enumerate(calls)]
     events += [(call.end, 1, number) for number, call in enumerate(calls) if call.end is not None]

@@ -24,7 +24,11 @@ class Workload(Model[OperationT], Protocol[OperationT]):
     """
 
     def draw(self, client: str, number: int, random: Random, /) -> OperationT:
-        """Return the client's next operation. number: counts the client's operations, to make values unique."""
+        """Return the client's next operation.
+
+        Args:
+            number: counts the client's operations, to make values unique.
+        """
         ...
 
     def command(self, operation: OperationT, /) -> bytes | None:
@@ -41,7 +45,11 @@ class Workload(Model[OperationT], Protocol[OperationT]):
 
 @dataclass(frozen=True, slots=True)
 class KeyValueOperation:
-    """kind: get, put, append (adds value), or swap (sets value if the old value is `expected`)."""
+    """An operation on the key-value store.
+
+    Attributes:
+        kind: get, put, append (adds `value`), or swap (sets `value` if the old value is `expected`).
+    """
 
     kind: str
     key: str

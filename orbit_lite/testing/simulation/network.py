@@ -21,7 +21,12 @@ __all__ = ["Link", "Network", "Rpc", "Weather"]
 
 
 class Rpc(Call):
-    """Sends a request, and is the token for its answer. sent: as the core created it. carried: with a chunk's bytes."""
+    """A Raft request on the simulated network. Creating it sends the request; the core uses it as the answer's token.
+
+    Attributes:
+        sent: the request as the core created it.
+        carried: the request as it travels, with the bytes of a snapshot's chunk filled in.
+    """
 
     #: The client's read for which a follower asks the leader.
     attempt: Attempt | None = None
@@ -52,7 +57,12 @@ def _data_bytes(request: Request) -> int:
 
 
 class Network(kernel.Network["SimulatedNode"]):
-    """tardy: extra seconds for the responses of a node, by its number. answer_as: changes each response on its way."""
+    """The simulated network between Raft nodes.
+
+    Attributes:
+        tardy: extra seconds for the responses of a node, by the node's number.
+        answer_as: changes each response on its way.
+    """
 
     def __init__(self, world: World, *, rpc_timeout: float) -> None:
         super().__init__(world.after, world.stream("network"), world.coverage)
@@ -71,7 +81,11 @@ class Network(kernel.Network["SimulatedNode"]):
             self._recent[place] = rpc
 
     def replay(self, share: float) -> int:
-        """Deliver old requests again, and return how many. share: the fraction of the kept requests."""
+        """Deliver old requests again, and return how many.
+
+        Args:
+            share: the fraction of the kept requests to deliver.
+        """
         chosen = self._recent[: int(len(self._recent) * share) + 1]
         for rpc in chosen:
             self.coverage["stale message"] += 1

@@ -56,7 +56,11 @@ TRAPS = ("before a write", "during a write", "after a write", "between sends", "
 
 @dataclass(eq=False, repr=False)
 class SimulatedNode:
-    """One process and its disk. number: identifies the node in the digest."""
+    """One node of a simulated Raft cluster: a process that drives a `RaftCore`, and its disk.
+
+    Attributes:
+        number: identifies the node in the run's digest.
+    """
 
     node_id: NodeId
     number: int
@@ -346,7 +350,7 @@ class SimulatedNode:
         self.world.after(seconds + self.disk_delay, self._written, self.incarnation)
 
     def _written(self, incarnation: int) -> None:
-        """Finish a write, even of a suspended process. When a process died, `kill` has settled its writes."""
+        """Finish a write, even of a suspended process. When a process died, `kill` has kept or lost them."""
         if incarnation != self.incarnation:
             return
         _, write = self._jobs[0]
@@ -489,8 +493,7 @@ class SimulatedNode:
         Rpc(self.network, self, leader, sent, sent).attempt = attempt
 
     def _answer_read(self, attempt: object, index: int | None) -> None:
-        """Handle the core's answer to a read: apply everything up to index first. None means that the client must
-        retry."""
+        """Answer a read once all entries up to `index` are applied. If `index` is None, tell the client to retry."""
         if not isinstance(attempt, Attempt):
             raise Violation("reads", f"{self.name}: an answer to a read that nobody asked for")
         if index is None:

@@ -33,10 +33,12 @@ _LOADED_SHARE = 0.25  # of the runs without an adversary: they end with a join u
 
 
 class Simulation(Driver):
-    """A cluster in virtual time. Call `run` once.
+    """A Raft cluster in virtual time, with clients and faults. Call `run` once.
 
-    nodes: number of founders. state_machine: creates one replica of the machine under test. workload: what clients do
-    to it; required for every machine but the key-value store.
+    Args:
+        nodes: the number of founding members.
+        state_machine: creates one replica of the machine under test.
+        workload: what clients do to the machine. It is required for every machine but the key-value store.
     """
 
     def __init__(
@@ -221,8 +223,10 @@ class Simulation(Driver):
 
 
 def draw_raft_config(random: Random) -> RaftConfig:
-    """Draw limits so small that runs reach each of them, and heartbeats at etcd's ratio to election timeouts, or
-    less."""
+    """Draw a Raft configuration whose limits are so small that runs reach each of them.
+
+    Heartbeats are at most as frequent, relative to election timeouts, as in etcd.
+    """
     lease_reads = random.random() < 0.3
     return RaftConfig(
         election_timeout_min=1.0,

@@ -15,7 +15,12 @@ __all__ = ["shrink"]
 
 
 def shrink(report: Report, run: Callable[[Plan], Report], *, attempts: int = 300) -> Report:
-    """Return the shortest failing report found. run: runs the same seed with a plan. attempts: most runs."""
+    """Return the report of the shortest run found that breaks the same rule as `report`.
+
+    Args:
+        run: runs the same seed with a plan.
+        attempts: the most runs to try.
+    """
     best, left = _as_plan(report, report), attempts
 
     def try_plan(plan: Plan) -> bool:
@@ -51,8 +56,10 @@ def _size(report: Report) -> tuple[int, int]:
 
 
 def _as_plan(found: Report, first: Report) -> Report:
-    """Return the report with a plan of what it actually did. Its steps stay if the failure needs the end of all
-    faults."""
+    """Return the report `found` with a plan of the actions that its run really applied.
+
+    The plan keeps its number of steps if the failure appears only after all faults have ended.
+    """
     steps = min(found.steps + 1, found.plan.steps, first.plan.steps)
     return replace(found, plan=replace(found.plan, actions=found.actions, steps=steps))
 

@@ -1,4 +1,4 @@
-"""One run of any simulator, from a seed to a report: its nodes start, actions strike, and all must recover."""
+"""Drives one run of any simulator, from a seed to a report: start the nodes, inject faults, check recovery."""
 
 from __future__ import annotations
 
@@ -17,7 +17,12 @@ from orbit_lite.testing.simulation.simulation_config import SimulationConfig
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """Something done to the cluster. time: virtual seconds. draws: numbers that decide the details."""
+    """A fault or other event that a simulation applies to its cluster.
+
+    Attributes:
+        time: when the action happens, in virtual seconds.
+        draws: random numbers that decide the details, such as the node and the duration.
+    """
 
     time: float
     kind: str
@@ -30,7 +35,10 @@ class Action:
 def draw_weighted(
     random: Random, weights: Mapping[str, float], intervals: Sequence[float], begin: float, end: float
 ) -> Iterator[Action]:
-    """Yield the faults of a seed: some of the kinds, at one of the average intervals."""
+    """Yield random faults from `begin` to `end`, of a random subset of the kinds in `weights`.
+
+    The mean time between two faults is drawn from `intervals`.
+    """
     kinds = [kind for kind in weights if random.random() < 0.6] or ["kill"]
     interval, time = random.choice(intervals), begin
     while (time := time + random.expovariate(1 / interval)) < end:
@@ -45,10 +53,13 @@ def duration(draw: float, longest: float = 6.0) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The part of a seed's draws to use. The full plan is the seed's run; shrinking leaves parts out.
+    """Selects which parts of a seed's run take place. Shrinking a failed run leaves parts out of the full plan.
 
-    actions: None for all. steps: when the faults end. clients: how many take part. calm: the network begins without
-    loss, and there is no adversary.
+    Attributes:
+        steps: the number of steps after which the faults end.
+        clients: how many clients take part.
+        actions: the actions to apply. None applies all actions that the seed draws.
+        calm: whether the network begins without loss, and the run has no adversary.
     """
 
     steps: int
@@ -59,10 +70,15 @@ class Plan:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """The result of a run.
+    """The result of a simulation run.
 
-    time: virtual seconds. rule, problem: the broken rule and the details, or empty. digest: equal in equal runs.
-    actions: what was done to the cluster. coverage: how often each fault and effect occurred.
+    Attributes:
+        time: the run's length in virtual seconds.
+        digest: a hash of all steps, which is equal in equal runs.
+        rule: the name of the broken rule, or "".
+        problem: how the rule was broken, or "".
+        actions: the actions that were applied to the cluster.
+        coverage: how often each fault and effect occurred.
     """
 
     seed: int
@@ -84,7 +100,12 @@ class Report:
 
 
 class Driver(ABC):
-    """The course of a run. Call `run` once. founders: the nodes at first. is_healing: the faults have ended."""
+    """The base class of simulators: it starts the nodes, applies the faults, and checks recovery. Call `run` once.
+
+    Attributes:
+        founders: the number of nodes at the start.
+        is_healing: whether the faults have ended.
+    """
 
     #: Virtual seconds after which the faults end, unless the plan's steps are over before.
     _end = math.inf
@@ -102,7 +123,7 @@ class Driver(ABC):
 
     @abstractmethod
     def _draw_actions(self) -> Iterable[Action]:
-        """Return all that the seed does to the cluster, in the order of time."""
+        """Return the faults and other actions that the seed draws, ordered by time."""
 
     @abstractmethod
     def _act(self, action: Action) -> None:
@@ -114,7 +135,7 @@ class Driver(ABC):
 
     @abstractmethod
     def _count_calls(self) -> int:
-        """Return how much the callers have asked for."""
+        """Return the number of calls that the clients have made."""
 
     def _surroundings(self) -> AbstractContextManager[None]:
         """Return the context in which the nodes run."""

@@ -1,4 +1,4 @@
-"""The links and disks of a run. Unlike a fault, they are slow all the time, so some node is always behind."""
+"""Draws the speeds of a run's links and disks. Slow hardware stays slow, so some node is always behind."""
 
 from __future__ import annotations
 
@@ -15,7 +15,12 @@ _DISK_DELAYS = 0.0, 0.005, 0.02
 
 
 class Hardware:
-    """What the seed draws. rate: for `Network.rate`. is_ideal: the run has unlimited links and equal disks."""
+    """The speeds of the links and disks in one run, drawn from its seed.
+
+    Attributes:
+        is_ideal: whether the run has unlimited links and equal disks.
+        rate: the bytes that each link sends in a second, for `Network.rate`.
+    """
 
     def __init__(self, world: World, *, is_ideal: bool = False) -> None:
         self._world = world

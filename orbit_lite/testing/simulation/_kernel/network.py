@@ -31,17 +31,21 @@ _Queue: TypeAlias = deque[tuple[float, Callable[[], object]]]
 
 
 def links(senders: Iterable[str], receivers: Iterable[str], *ways: str) -> list[Link]:
-    """Return the links from some hosts to others. ways: their connections, if they have several."""
+    """Return the one-way links from each sender to each receiver.
+
+    Args:
+        ways: the names of the connections between two hosts, if they have several.
+    """
     return [link for link in product(senders, receivers, ways or ("",)) if link[0] != link[1]]
 
 
 def between(some: Collection[str], others: Collection[str], *ways: str) -> list[Link]:
-    """Return the links of both directions."""
+    """Return the links in both directions between two groups of hosts."""
     return links(some, others, *ways) + links(others, some, *ways)
 
 
 def settle(answer: asyncio.Future[Any], result: object) -> None:
-    """Give a result or an OrbitError to whoever still waits."""
+    """Resolve a future with a result, or fail it if the result is an OrbitError. Do nothing if it is done."""
     if answer.done():
         return
     if isinstance(result, OrbitError):
@@ -53,7 +57,16 @@ def settle(answer: asyncio.Future[Any], result: object) -> None:
 
 @dataclass(slots=True, kw_only=True)
 class Weather:
-    """How bad the network is: shares of messages in [0, 1], and delays in seconds. late_by: the most for a late one."""
+    """How often the simulated network loses, duplicates and delays messages.
+
+    Attributes:
+        lost: the share of messages that are lost, from 0 to 1.
+        doubled: the share of messages that arrive twice.
+        late: the share of messages that get an extra delay.
+        minimum_delay: the least seconds that an ordinary message takes.
+        maximum_delay: the most seconds that an ordinary message takes.
+        late_by: the longest extra delay of a late message, in seconds.
+    """
 
     lost: float = 0.0
     doubled: float = 0.0
@@ -64,7 +77,12 @@ class Weather:
 
 
 class Network(Generic[_Host]):
-    """hosts: by name; one that restarts is replaced. coverage: counts what happens to messages."""
+    """Carries messages between simulated hosts in virtual time, and injects network faults.
+
+    Attributes:
+        hosts: the hosts by name. A host that restarts is replaced.
+        coverage: counts what happens to messages.
+    """
 
     def __init__(self, after: Schedule, random: Random, coverage: Counter[str]) -> None:
         self.after = after
@@ -103,7 +121,11 @@ class Network(Generic[_Host]):
         self.after(seconds, self.release, links, spread)
 
     def release(self, links: Iterable[Link] | None = None, spread: float = 0.0) -> None:
-        """Deliver what these links, or all, have held back. spread: within so many seconds, in any order."""
+        """Deliver the messages that these links, or all links, have held back.
+
+        Args:
+            spread: the seconds within which the messages arrive, in any order.
+        """
         for link in list(self._held) if links is None else links:
             for deliver in self._held.pop(link, ()):
                 self.after(self.random.random() * spread, deliver)
@@ -132,7 +154,7 @@ class Network(Generic[_Host]):
         return weather.minimum_delay + self.random.random() * (weather.maximum_delay - weather.minimum_delay)
 
     def enqueue(self, link: Link, size: int, delay: float, call: Callable[..., object], *arguments: Any) -> None:
-        """Make a call `delay` seconds after the link has sent its queue, and then `size` more bytes."""
+        """Queue `size` bytes on a link, and call `call(*arguments)` `delay` seconds after they are sent."""
         if self.rate == inf or link[0] == link[1]:
             self.after(delay, call, *arguments)
             return
@@ -154,7 +176,11 @@ class Network(Generic[_Host]):
             del self._queues[link]
 
     def send(self, link: Link, deliver: Callable[..., object], *arguments: Any, size: int = 0) -> bool:
-        """Call `deliver` when the message arrives. Return False if it never will. size: bytes; 0 passes the queue."""
+        """Send a message, and call `deliver` when it arrives. Return False if it will never arrive.
+
+        Args:
+            size: the message's bytes. A message of size 0 skips the link's queue.
+        """
         weather, random = self.weather, self.random.random
         if link in self._held:
             self.coverage["message held back"] += 1
@@ -182,14 +208,23 @@ class Network(Generic[_Host]):
     def ask(
         self, link: Link, serve: Callable[[Call], object], post: Callable[..., object], timeout: float
     ) -> asyncio.Future[Any]:
-        """Make a `Call`, and return a future for its end. post: calls back in the caller's process."""
+        """Start a `Call`, and return a future for its answer or error.
+
+        Args:
+            post: schedules a callback in the caller's process.
+        """
         answer = asyncio.get_running_loop().create_future()
         Call(self, link, serve, partial(post, settle, answer), timeout)
         return answer
 
 
 class Call:
-    """Sends a request. serve: gets the call when it arrives, and replies. done: gets the answer or an OrbitError."""
+    """A request and its answer on the simulated network. Creating the call sends the request.
+
+    Args:
+        serve: gets the call when it arrives, and replies.
+        done: gets the answer or an OrbitError.
+    """
 
     #: Bytes of the request, unless a subclass knows them. Answers pass the queue.
     size = 200
@@ -212,7 +247,7 @@ class Call:
             network.after(timeout, self.expire)
 
     def reply(self, result: object) -> None:
-        """Send the answer, unless a copy of the request has had one."""
+        """Send the answer, unless a duplicate of the request was already answered."""
         if not self._is_answered:
             self._is_answered = True
             caller, host, way = self.link

@@ -52,10 +52,13 @@ class _Task(asyncio.Task[Any]):
 
 
 class Process(ManualLoop, VirtualTimeLoop):
-    """An event loop that gets a turn from the world whenever it has something to do.
+    """A simulated process: an event loop that the `World` runs whenever the loop has something to do.
 
-    name: its address in a network. rate: seconds of its clock in a second of the world. ahead: what its clock adds to
-    these. runs: it is neither dead nor paused.
+    Attributes:
+        name: the process's address in a network.
+        rate: the seconds that its clock advances in one second of the world.
+        ahead: the offset of its clock, in seconds.
+        runs: whether the process is neither dead nor paused.
     """
 
     def __init__(self, world: World, name: str = "", *, rate: float = 1.0, ahead: float = 0.0) -> None:
@@ -78,14 +81,14 @@ class Process(ManualLoop, VirtualTimeLoop):
     # ------------------------------------------------------------ from outside
 
     def post(self, callback: Callable[..., object], *arguments: Any) -> None:
-        """Call back in the process, unless it is dead. A paused one gets to it later."""
+        """Schedule a callback in the process, unless it is dead. A paused process runs it after resuming."""
         if self.is_alive:
             if not self._timers_last:
                 self._take_due_timers()
             self.call_soon(callback, *arguments)
 
     def call_now(self, callback: Callable[..., object], *arguments: Any) -> None:
-        """Like `post`, but without a turn if the process runs. For code that needs no running loop."""
+        """Call the callback at once if the process runs, or else `post` it. The callback gets no running loop."""
         if self.runs:
             callback(*arguments)
         else:
@@ -96,7 +99,11 @@ class Process(ManualLoop, VirtualTimeLoop):
         return self.create_task(work, name=name, context=Context())
 
     def pause(self, seconds: float = math.inf, *, timers_last: bool = True) -> None:
-        """Run nothing for some time, from the next callback on. timers_last: then handle messages before timers."""
+        """Suspend the process for some time, from the next callback on.
+
+        Args:
+            timers_last: whether the process handles waiting messages before due timers when it resumes.
+        """
         self.runs, self._timers_last = False, timers_last
         self.stop()
         self._paused_until = max(self._paused_until, self.world.now + seconds)
@@ -197,7 +204,7 @@ class Process(ManualLoop, VirtualTimeLoop):
         return when
 
     def notice(self) -> None:
-        """Plan the next turn. Call this after a thread has given the process something to do."""
+        """Schedule the process's next turn. Call this after a thread has given the process something to do."""
         now = self.world.now
         if self.runs and (when := now if self.ready else max(now, self.next_timer())) < self._next:
             self._next = when
@@ -286,7 +293,11 @@ class _Defects(logging.Handler):
 
 @contextmanager
 def quiet(broken: list[Exception], world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
-    """Keep the nodes' log to ourselves, and look for defects in it. expected: errors that actors raise on purpose."""
+    """Hide the nodes' log output, and add a `Violation` to `broken` for each unexpected error that they log.
+
+    Args:
+        expected: errors that actors raise on purpose.
+    """
     defects = _Defects(broken, world, expected)
     with ExitStack() as undo:
         for logger in map(logging.getLogger, ("orbit_lite", "asyncio")):
@@ -300,7 +311,7 @@ def quiet(broken: list[Exception], world: World, expected: tuple[type[BaseExcept
 
 @contextmanager
 def running(world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
-    """Surround a run of real nodes: it is quiet and repeatable, and its processes are freed in the end."""
+    """Wrap a run of real nodes: hide their logs, seed all randomness, and free their processes on exit."""
     with quiet(world.broken, world, expected), repeatable(world):
         try:
             yield

@@ -18,7 +18,12 @@ __all__ = ["Violation", "World"]
 
 
 class Violation(InternalError):
-    """A broken rule. rule: its name. time: virtual seconds since the run began."""
+    """The error for a rule that a simulation has found broken.
+
+    Attributes:
+        rule: the rule's name.
+        time: the virtual seconds since the run began.
+    """
 
     def __init__(self, rule: str, message: str, *, time: float = 0.0) -> None:
         super().__init__(f"{rule}: {message}")
@@ -27,12 +32,16 @@ class Violation(InternalError):
 
 
 class World:
-    """Time, events and chance of one run.
+    """The virtual clock, the event queue and the random numbers of one simulation run.
 
-    now: virtual seconds. steps: number of events with an effect. digest: a hash of all steps; equal in equal runs.
-    trace: lines for people, or None if nobody reads them. coverage: how often each fault took effect.
-    broken: the violations that `run_until` raises; the code under test would catch them where they are seen.
-    clean_ups: free the processes after the run.
+    Attributes:
+        now: the time in virtual seconds.
+        steps: the number of events that had an effect.
+        digest: a hash of all steps, which is equal in equal runs.
+        trace: a readable line for each event, or None if the run is not traced.
+        coverage: how often each fault took effect.
+        broken: the violations that `run_until` raises. Raised on the spot, the code under test would catch them.
+        clean_ups: functions that free the processes after the run.
     """
 
     __slots__ = ("_number", "_queue", "broken", "clean_ups", "coverage", "digest", "now", "seed", "steps", "trace")
@@ -90,7 +99,7 @@ class World:
         self.run_until(lambda: self.now >= end)
 
     def wait(self, missing: Callable[[], str], seconds: float, *, every: float = 0.1, rule: str = "liveness") -> None:
-        """Let time pass until `missing` names nothing more. Raises Violation if that takes longer than `seconds`."""
+        """Advance time until `missing()` returns "". Raises Violation with its text if that takes over `seconds`."""
         end = self.now + seconds
         while problem := missing():
             if self.now > end:
@@ -107,8 +116,12 @@ class World:
         self.broken.append(Violation(rule, problem, time=self.now))
 
     def step(self, what: int, *facts: float) -> None:
-        """Count an event with an effect, and mix it into the digest. facts: only numbers, because their hash is
-        fixed."""
+        """Count an event that had an effect, and mix it into the digest.
+
+        Args:
+            what: the kind of event.
+            facts: details of the event. Only numbers are allowed, because their hash is the same in every process.
+        """
         self.steps += 1
         self.digest = hash((self.digest, self.now, what, facts))
 

@@ -31,7 +31,7 @@ _CALL_INTERVAL = 1.0
 
 
 class Cluster:
-    """Voters and learners, which all host actors."""
+    """The voters and learners of a lease simulation, which all host actors. It checks each call to an actor."""
 
     def __init__(self, world: World, voters: int, learners: int) -> None:
         self.world = world
@@ -59,7 +59,12 @@ class Cluster:
         self.promises = Promises(world, self.nodes)
 
     def start(self, name: str, *, is_old: bool, replay: float = 0.0) -> None:
-        """Start a process on the node's disk, and kill the one before. replay: seconds until it applies its log."""
+        """Start a new process on a node's disk, and kill the node's previous process.
+
+        Args:
+            is_old: whether the node behaves as a release without heartbeats.
+            replay: the seconds until the node applies its log.
+        """
         luck = self._random
         if before := self.nodes.get(name):
             before.process.kill()

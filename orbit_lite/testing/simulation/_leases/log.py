@@ -1,4 +1,4 @@
-"""What `RaftConsensus` is for the directory: the real core of Raft, on the simulated network and a disk in memory."""
+"""A stand-in for `RaftConsensus` in lease simulations: the real Raft core, on a simulated network and disk."""
 
 from __future__ import annotations
 
@@ -39,7 +39,13 @@ _PAUSE = 0.2
 
 
 class Log:
-    """disk: outlives the process. write_time, apply_time: seconds by which these steps are late."""
+    """One node's replicated log: it drives a `RaftCore`, and applies the entries to the directory's state machine.
+
+    Attributes:
+        disk: the log's store, which outlasts the process.
+        write_time: the seconds by which a fault delays each write.
+        apply_time: the seconds by which a fault delays applying committed entries.
+    """
 
     failure = None
 
@@ -132,7 +138,7 @@ class Log:
         self.pump()
 
     def ask(self, way: str, to: NodeId, answer: Callable[[Any], _Result]) -> asyncio.Future[_Result]:
-        """Return what `answer` returns in the other node, for that node. Raises OrbitError."""
+        """Call `answer(node)` on the node `to`, over the connection `way`. Return a future for the result or error."""
 
         def serve(call: Call) -> None:
             try:

@@ -25,7 +25,12 @@ _HOSTED = NodeCapabilities(("Account",), 100)
 
 @dataclass(slots=True)
 class Activation:
-    """permit: the directory's when it last confirmed the epoch. value: the actor's state; None until it is loaded."""
+    """An actor in the memory of a simulated node.
+
+    Attributes:
+        permit: the directory's permit at the time when the directory last confirmed the epoch.
+        value: the actor's state, or None until it is loaded.
+    """
 
     epoch: int
     permit: int | None
@@ -33,7 +38,11 @@ class Activation:
 
 
 class Node:
-    """is_old: it behaves as a release without heartbeats. The cluster checks its methods, heartbeats and events."""
+    """A simulated node with a real replicated directory. `Cluster` checks its method calls, heartbeats and events.
+
+    Args:
+        is_old: whether the node behaves as a release without heartbeats.
+    """
 
     def __init__(self, log: Log, cluster: Cluster, *, incarnation: int, is_old: bool) -> None:
         self.log, self.process, self.name = log, log.process, log.name
@@ -91,7 +100,7 @@ class Node:
 
     @property
     def lease_ends(self) -> float:
-        """The node's own end of the lease. Shards may get an earlier one."""
+        """When the node's lease ends, by the node's own clock. Its shards may get an earlier time."""
         return self.directory._registration.lease.ends
 
     @property
@@ -118,7 +127,7 @@ class Node:
     # ------------------------------------------------------------ actors
 
     def call(self, actor: AddressableReference) -> None:
-        """Run a method if the actor lives here, with the checks of a real node. Give it a home if it has none."""
+        """Run a method if the actor lives here, with the checks of a real node. Place the actor if it has no node."""
         directory, activation = self.directory, self.actors.get(actor)
         if self.is_leaving:
             return

@@ -1,6 +1,7 @@
-"""Checks what nodes and witnesses promise each other, from their messages and the log.
+"""Checks the lease protocol between nodes and their witnesses (the voters that receive their heartbeats).
 
-The rules of the leases back each other up. One that is broken seldom lets an actor run twice, but shows here at once.
+The rules of the protocol back each other up. So a broken rule seldom lets an actor run twice, but these checks of the
+messages and the log find it at once.
 """
 
 from __future__ import annotations
@@ -18,7 +19,11 @@ _ROUNDING = 1e-6
 
 
 class Promises:
-    """nodes: the latest process of each."""
+    """Checks heartbeats, witnesses' answers and log entries against the rules of the lease protocol.
+
+    Args:
+        nodes: the latest process of each node, by name.
+    """
 
     def __init__(self, world: World, nodes: Mapping[str, Node]) -> None:
         self._world = world
@@ -30,7 +35,7 @@ class Promises:
         self._testified: dict[tuple[str, str, int], int] = {}  # the suspicion's revision
 
     def asks(self, node: Node) -> None:
-        """Check a node that sends a heartbeat: no majority may be able to deny the support that it counts on."""
+        """Check a node that sends a heartbeat: a majority must not have been silent while it assumes support."""
         core, now = node.log.core, self._world.now
         if self._voters_index < core.log.configuration_index and not core.is_changing:
             self._voters, self._voters_since = core.configuration.voters, now
@@ -49,7 +54,7 @@ class Promises:
         return any(node.log.core.log.configuration_index > self._voters_index for node in self._nodes.values())
 
     def answered(self, witness: Node, request: Renew | Testify, answer: Answer) -> None:
-        """Check a witness's answer."""
+        """Check that a witness reports a node's silence truthfully, and does not support it after testifying."""
         if answer.silence is None:
             return
         name, now = request.node_id.key, self._world.now
@@ -66,7 +71,7 @@ class Promises:
             self._world.fail("testimony", f"{witness.name} supports {name} after it has testified")
 
     def committed(self, node: Node, entry: Register | None) -> None:
-        """Check an entry about the node, when the first replica applies it. None: the directory forgets the node."""
+        """Check a log entry about a node when the first replica applies it. None means the node is forgotten."""
         before, self._entries[node.name] = self._entries.get(node.name), entry
         if entry is not None and before is not None and is_expiry(entry) and not is_suspected(before):
             self._world.fail("verdict", f"{node.name} expires, although it has registered again")

@@ -92,7 +92,12 @@ def run_leases(
     plan: Plan | None = None,
     traced: bool = False,
 ) -> Report:
-    """Run one seed. nodes: the voters at first; None: 5 for every eighth seed, else 3. config: its `steps` count."""
+    """Simulate the leases of the replicated directory for one seed, and return the report.
+
+    Args:
+        nodes: the number of voters at the start. None takes 5 for every eighth seed, and otherwise 3.
+        config: only its `steps` are used.
+    """
     plan = plan or Plan(full_plan(config).steps, 1)
     with patch.object(machine, "decode_command", _decoded):
         return _LeaseSimulation(seed, nodes or (3 if seed % 8 else 5), plan, traced=traced).run()
@@ -137,7 +142,7 @@ class _LeaseSimulation(Driver):
         self.world.wait(self._promote_next, patience, rule="promotion")
 
     def _promote_next(self) -> str:
-        """Ask for the vote of a learner. Return what is missing; empty once all nodes vote."""
+        """Try to promote one learner to a voter. Return what is still missing, or "" once all nodes vote."""
         leader = self._cluster.leader
         if leader is None or not leader.process.runs:
             return "nobody leads"
@@ -149,7 +154,7 @@ class _LeaseSimulation(Driver):
         return f"{name} has no vote"
 
     def _act(self, action: Action) -> None:
-        """Strike now, or at the next step of a failover, where a fault does most harm."""
+        """Inject a fault now, or at the next step of a failover, where a fault does the most harm."""
         if action.draws[0] < 0.3:
             self._ambushes.append(action)
         else:
@@ -279,7 +284,7 @@ class _LeaseSimulation(Driver):
         self._cluster.start(name, is_old=self._cluster.nodes[name].is_old, replay=seconds)
 
     def _outvote(self, node: Node, seconds: float, luck: Random) -> None:
-        """Change the voters behind a node's back, so that the one witness that it reaches counts less or not at all."""
+        """Isolate a node from all but one witness, and change the voters so that this witness counts for less."""
         if followers := [name for name in self._followers(luck) if name != node.name]:
             self._isolate(node.name, followers[:1], seconds)
             demoted = luck.sample(followers, luck.randint(0, min(2, len(followers))))

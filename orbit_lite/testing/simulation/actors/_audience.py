@@ -1,4 +1,4 @@
-"""Subscribers of the simulated bank. Each entry of a book is an event, so the books say what they may get."""
+"""Subscribers of the simulated bank, which check their updates against the accounts' committed entries."""
 
 from __future__ import annotations
 
@@ -38,7 +38,11 @@ class LiveAccount(IndexedAccount):
 
 
 class Audience:
-    """For each account, two subscribers of its events, and one of its length. books: see `Witness`."""
+    """Runs three subscribers for each account: two of its events, and one of its number of entries.
+
+    Args:
+        books: the committed operations of each account; see `Witness.books`.
+    """
 
     def __init__(
         self,
@@ -61,7 +65,7 @@ class Audience:
         self._tasks = [host.process.spawn(self._listen(*subscriber)) for subscriber in self._seen]
 
     def behind(self) -> str:
-        """Return a subscriber that has not seen all that is committed; empty: there is none."""
+        """Describe a subscriber that has not seen all committed entries. Return "" if there is none."""
         for (name, method, _), seen in self._seen.items():
             if seen < len(self._books[name]):
                 return f"a subscriber of {name} {method} has seen {seen} of {len(self._books[name])} entries"
@@ -78,7 +82,7 @@ class Audience:
         problem = ""
 
         def take_one(updates: Sequence[Update]) -> int:
-            """See Outlet. An update with a problem is left for the loop, which so ends."""
+            """Check the first update, and return 1 to consume it. Return 0 on a problem, which ends the loop."""
             nonlocal problem
             problem = problem or self._check(name, method, number, updates[0])
             return 0 if problem else 1
@@ -96,7 +100,7 @@ class Audience:
                     return f"ended with {error!r}"
 
     def _check(self, name: str, method: str, number: int, update: Update) -> str:
-        """Note an update, and return what is wrong with it."""
+        """Record an update that a subscriber got. Return what is wrong with the update, or ""."""
         if update.kind is Kind.BEGIN:
             return ""
         book, before, value = self._books[name], self._seen[name, method, number], int(update.text)

@@ -43,9 +43,12 @@ _LOOK = 0.5
 
 
 class Cluster:
-    """Nodes in virtual time, and the faults that they can have.
+    """Simulated nodes with durable actors, and the faults that can hit them.
 
-    registry: the actors that they host. hosts: the latest member of each node. members: those of all starts.
+    Attributes:
+        registry: the actor classes that the nodes host.
+        hosts: the latest incarnation of each node.
+        members: all incarnations of all nodes.
     """
 
     #: The process outside the cluster that calls its actors.
@@ -65,14 +68,18 @@ class Cluster:
         self._logs = dict.fromkeys(self.nodes, self._log)
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
-        """Return a node that starts. options: those of `Member`, to which subclasses add."""
+        """Create the `Member` for a starting node. Subclasses add to `options`, the arguments of `Member`."""
         return Member(node_id, registry=self._deployed.get(node_id, self.registry), **options)
 
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
-        """Take an entry of the log that was committed."""
+        """Observe a committed log entry. Subclasses override this to check their rules."""
 
     def start(self, node_id: NodeId, *, lags: bool = True) -> None:
-        """Start a node. lags: it finds only a part of the log in its store."""
+        """Start a node.
+
+        Args:
+            lags: whether the node finds only a random part of the log in its store.
+        """
         log = self._logs[node_id]
         log.restarted(node_id)
         replayed = self._random.randint(0, len(log.entries)) if lags else len(log.entries)
@@ -98,7 +105,11 @@ class Cluster:
     # ------------------------------------------------------------ faults
 
     def kill(self, member: Member, seconds: float | None = None) -> None:
-        """Kill a node. seconds: until it starts again, if it does."""
+        """Kill a node.
+
+        Args:
+            seconds: the time until the node starts again. With None, no restart is scheduled.
+        """
         if member.process.is_alive:
             self.network.kill(member.process)
             self.look_soon()
@@ -172,7 +183,7 @@ class ClusterSimulation(Cluster, Driver):
 
     @abstractmethod
     def _open_work(self) -> str:
-        """Return what the callers have not finished; empty: nothing."""
+        """Describe the work that the callers have not finished. Return "" if all work is done."""
 
     @abstractmethod
     def _check_results(self) -> None:
@@ -216,7 +227,7 @@ class ClusterSimulation(Cluster, Driver):
         self._check_end()
 
     def _waits_for(self) -> str:
-        """Return what has not ended yet, and retry the scheduled calls that were given up."""
+        """Describe the work that has not ended yet, or return "". Also retry the parked scheduled calls."""
         if (first := self.hosts[self.nodes[0]]).machines[ACTORS].state.head.parked:
             first.retry_parked()
         if work := self._open_work():

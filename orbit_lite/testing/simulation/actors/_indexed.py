@@ -1,4 +1,7 @@
-"""The bank's account with indexes and a list. It has the type of `Account`, so one module cannot serve both."""
+"""A variant of the bank's account, with indexes and a durable list.
+
+It has the same actor type as `Account`, so the two classes cannot be served from one module.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,11 @@ _SEATS = 7
 
 @dataclass
 class IndexedBook(Book):
-    """seat: one of a few, so that accounts often ask for the same."""
+    """The state of an account, with indexed fields.
+
+    Attributes:
+        seat: a unique value from a small range, so that accounts often compete for the same value.
+    """
 
     cents: Annotated[int, Indexed] = 0
     seat: Annotated[int | None, Unique] = None
@@ -25,7 +32,11 @@ class IndexedBook(Book):
 
 @actor(BOOK)
 class IndexedAccount(Account):
-    """An account with indexes, whose ledger repeats its book. operations: those of the run, by number."""
+    """An account with indexes, which also appends each operation's number to a durable list.
+
+    Args:
+        operations: the operations of the simulation, by number.
+    """
 
     state: IndexedBook
     ledger: DurableList[int]

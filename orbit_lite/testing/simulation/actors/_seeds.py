@@ -18,7 +18,7 @@ ACTOR_EFFECTS = (*BANK_FAULTS, *PROGRAM_EFFECTS, *WORKFLOW_EFFECTS)
 
 
 def run_actors(seed: int, nodes: int | None = None, **options: Any) -> Report:
-    """Run one seed. options: as for `run_bank`."""
+    """Run the actor simulation that this seed selects, and return the report. `run_bank` describes the options."""
     if seed % 50 == 44:
         return run_bursts(seed, nodes, **options)
     run = run_workflows if seed % 5 == 4 else run_programs if seed % 2 else run_bank

@@ -18,7 +18,7 @@ from orbit_proto.orbit import lite
 
 
 class Commits:
-    """Follows the log, and tells what each entry has changed."""
+    """Follows the committed log, and returns the changes that each entry makes to actors."""
 
     def __init__(self) -> None:
         self.records = RecordsMachine()

@@ -25,7 +25,11 @@ _SHORT = re.compile(r"short of money after (\d+) entries")
 
 @dataclass
 class Book:
-    """The state of an account. entries: numbers of the operations that have changed it."""
+    """The state of an account.
+
+    Attributes:
+        entries: the numbers of the operations that have changed the account.
+    """
 
     cents: int = 0
     entries: list[int] = field(default_factory=list)
@@ -33,7 +37,7 @@ class Book:
 
 @actor(BOOK)
 class Account:
-    """Each method but `read` returns the length of the book afterwards."""
+    """An account of the simulated bank. Each method but `read` returns how many entries the books have afterwards."""
 
     state: Book
     context: ActorContext
@@ -75,10 +79,15 @@ class Account:
 
 @dataclass(slots=True)
 class Operation:
-    """What a customer does. accounts: the accounts involved. cents: the amount moved from the first to the second.
+    """One request of a customer of the simulated bank, and its outcome.
 
-    begin, end: when it was asked for, and when it was answered. seen: how long the books were in the state that the
-    answer tells of. is_done: whether it took effect; False: it was refused.
+    Attributes:
+        accounts: the accounts involved.
+        cents: the amount moved from the first account to the second.
+        begin: when the customer asked.
+        end: when the customer got the answer.
+        seen: the number of entries in each account's book, according to the answer.
+        is_done: whether the operation took effect. False if it was refused.
     """
 
     number: int
@@ -103,7 +112,7 @@ class Operation:
         return {first: self.cents if self.kind == "gift" else -self.cents, others[0]: self.cents}
 
     def answered(self, result: Any) -> None:
-        """Note what the result says."""
+        """Record that the operation took effect, and the lengths of the books in its result."""
         self.is_done = True
         if result is None:
             return
@@ -111,7 +120,7 @@ class Operation:
         self.seen = dict(zip(self.accounts, lengths, strict=False))
 
     def refused(self, message: str) -> None:
-        """Note what a refusal says."""
+        """Record the length of the book that a refusal's message reports, if any."""
         if (length := length_in(message)) is not None:
             self.seen = {self.accounts[0]: length}
 
@@ -120,7 +129,7 @@ class Operation:
 
 
 def length_in(message: str) -> int | None:
-    """Return the length of the book in a refusal; None: there was another reason."""
+    """Return the length of the book from a "short of money" message, or None for any other message."""
     found = _SHORT.search(message)
     return None if found is None else int(found[1])
 
@@ -142,7 +151,11 @@ KINDS = {
 
 
 def draw_operation(number: int, random: Random, kinds: Mapping[str, int]) -> Operation:
-    """Draw what a customer does next. kinds: as KINDS."""
+    """Draw a customer's next operation.
+
+    Args:
+        kinds: the weight of each kind of operation, as in `KINDS`.
+    """
     kind = random.choices(tuple(kinds), tuple(kinds.values()))[0]
     count = {"audit": 3, "search": 4, "credit": 1, "debit": 1, "look": 1, "export": 1, "import": 1}.get(kind, 2)
     return Operation(number, kind, tuple(random.sample(ACCOUNTS, count)), random.randint(1, 60))

@@ -36,9 +36,12 @@ _HESITATION = 0.05
 
 
 class Customers:
-    """A process with a number of customers. operations: gets all that they do. answered: is told of each answer.
+    """A simulated process in which the bank's customers make random operations.
 
-    abroad: a node of another cluster, from which money comes, or None.
+    Args:
+        operations: receives each operation, under its number.
+        answered: is called with each operation that gets an answer.
+        abroad: a node of another cluster, from which money comes, or None.
     """
 
     def __init__(
@@ -65,7 +68,7 @@ class Customers:
         self._random = self._world.stream("customers")
 
     def begin(self, count: int) -> None:
-        """Let the customers come."""
+        """Start `count` customers."""
         self.at_work = count
         for _ in range(count):
             self.process.spawn(self._work())
@@ -114,7 +117,7 @@ class Customers:
 
 
 async def _call(operation: Operation, attempt: Attempt, member: Member) -> Any:
-    """Call the first account."""
+    """Call the method for this operation on its first account, and return the result."""
     first, *others = operation.accounts
     method, cents = operation.kind, operation.cents
     if method in ("credit", "debit"):

@@ -1,8 +1,8 @@
-"""The replicated log of a simulated cluster, as those see it who propose entries.
+"""A stand-in for Raft in actor simulations: a replicated log with the faults that a proposer can observe.
 
-Raft itself has a simulator of its own. Here, leaders come and go, and take entries with them that were not committed.
-An entry may get lost, come twice, or come long after its author has given it up. The author of an entry often learns
-nothing of its fate. Replicas apply the same entries in the same order, each when it hears of them.
+Raft itself has a separate simulator. Here, leaders change, and uncommitted entries may be lost with them. An entry may
+get lost, come twice, or come long after its author has given it up. The author often never learns whether an entry was
+committed. Replicas apply the same entries in the same order, each when it hears of them.
 """
 
 from __future__ import annotations
@@ -42,7 +42,11 @@ class Machine(Protocol):
 
 
 class Proposal:
-    """An entry that a node proposes. answer: None if nobody waits for it."""
+    """A log entry that a node proposes.
+
+    Attributes:
+        answer: the future for the entry's result, or None if nobody waits for it.
+    """
 
     __slots__ = ("answer", "data", "machine", "replica")
 
@@ -57,15 +61,21 @@ class Proposal:
         return Proposal(self.replica, self.machine, self.data, None)
 
     def fail(self, error: OrbitError) -> None:
-        """Tell the author that there is no result."""
+        """Fail the proposer's future with this error, if the proposer waits."""
         if self.answer is not None:
             self.replica.process.post(settle, self.answer, error)
 
 
 class Log:
-    """members: the nodes that vote. witness: gets each entry when it is committed, before all replicas.
+    """The simulated log that all nodes of a cluster share. It elects leaders, commits entries, and injects faults.
 
-    trouble: how often something happens to an entry, from 0 to 1. delay: mean seconds until a majority has an entry.
+    Args:
+        members: the nodes that vote.
+        witness: is called with each entry when it is committed, before any replica gets it.
+
+    Attributes:
+        trouble: how often an entry or its answer is lost, late or duplicated, from 0 to 1.
+        delay: the mean seconds until a majority has an entry.
     """
 
     def __init__(
@@ -109,7 +119,7 @@ class Log:
         return leader
 
     def restarted(self, node_id: NodeId) -> None:
-        """Note that a node began a new life: it does not lead any more."""
+        """Record that a node has begun a new incarnation, so it no longer leads."""
         if self.leader == node_id:
             self.leader = None
             self.look_soon()
@@ -119,7 +129,11 @@ class Log:
         self.world.after(self._random.uniform(*_ELECTION), self.elect)
 
     def elect(self, *, anew: bool = False) -> None:
-        """Elect a leader if there is none. anew: elect one in any case."""
+        """Elect a leader if there is no working leader.
+
+        Args:
+            anew: whether to hold an election even if the leader works.
+        """
         if not anew and self.leader is not None and self._reaches_majority(self.leader):
             self._commit(self.term)
             return
@@ -208,7 +222,11 @@ class Log:
 
 
 class Replica:
-    """The log on one node: what `RaftConsensus` is for the parts of a node. machines: get the entries, by name."""
+    """One node's view of the simulated log. It stands in for `RaftConsensus`.
+
+    Args:
+        machines: the state machines that get the entries, by name.
+    """
 
     def __init__(self, log: Log, node_id: NodeId, process: Process, machines: Mapping[str, Machine]) -> None:
         self.node_id = node_id
@@ -226,7 +244,7 @@ class Replica:
 
     @property
     def applied_index(self) -> int:
-        """See `RaftConsensus`."""
+        """The index of the last entry that this node has applied."""
         return self.applied
 
     def catch_up(self, index: int, term: int) -> None:
@@ -246,7 +264,7 @@ class Replica:
         self._readers = [waits for waits in self._readers if waits[0] > self.applied]
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = 30.0) -> bytes:
-        """See `RaftConsensus.propose`."""
+        """Propose an entry, and return the state machine's result once this node has applied it."""
 
         def attempt(answer: asyncio.Future[bytes]) -> Awaitable[bytes]:
             self._log.propose(Proposal(self, machine, data, answer))
@@ -255,7 +273,7 @@ class Replica:
         return await _retry(attempt, timeout, ProposalLost("the entry was not committed in time", retryable=False))
 
     async def read(self, timeout: float | None = 30.0) -> None:
-        """See `RaftConsensus.read`."""
+        """Wait until this node has applied all entries that were committed before the call."""
 
         async def attempt(answer: asyncio.Future[int]) -> None:
             self._log.world.after(2 * self._log.network.latency(), self._log.read, self, answer)
@@ -266,15 +284,15 @@ class Replica:
         await _retry(attempt, timeout, NotLeader("no leader was confirmed in time"))
 
     def is_leader(self) -> bool:
-        """See `RaftConsensus.is_leader`."""
+        """Return whether this node believes that it leads. A replaced leader may believe so for a while."""
         return self._log.leader == self.node_id or self._log.world.now < self.leads_until
 
     def get_leader(self) -> NodeId | None:
-        """See `RaftConsensus.get_leader`."""
+        """Return the current leader, or None."""
         return self._log.leader
 
     def get_cluster_nodes(self) -> Sequence[NodeId]:
-        """See `RaftConsensus.get_cluster_nodes`."""
+        """Return the nodes that vote."""
         return self._log.members
 
     def get_address(self, node_id: NodeId) -> str:
@@ -282,14 +300,14 @@ class Replica:
         return str(node_id)
 
     def get_current_term(self) -> int:
-        """See `RaftConsensus.get_current_term`."""
+        """Return the latest term that this node knows."""
         return self.term
 
 
 async def _retry(
     attempt: Callable[[asyncio.Future[Any]], Awaitable[_Result]], timeout: float | None, late: OrbitError
 ) -> _Result:
-    """Give an attempt a new future until it finds a leader. Raise `late` if one outlasts the timeout."""
+    """Call `attempt` with a new future until it stops raising NotLeader. Raise `late` if an attempt times out."""
     loop = asyncio.get_running_loop()
     deadline = inf if timeout is None else loop.time() + timeout
     while True:

@@ -135,7 +135,7 @@ async def subscribe_at_any(
 
 
 class Calls:
-    """The way from one node to all others: for actors, transactions and two-phase commit."""
+    """Carries one node's calls to other nodes over the simulated network, in place of the gRPC clients."""
 
     def __init__(self, member: Member, network: Network[Member]) -> None:
         self._member = member
@@ -158,22 +158,22 @@ class Calls:
     async def invoke(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
     ) -> JsonText:
-        """See OtherNodes."""
+        """Call an actor's method on another node, and return the result. See `OtherNodes`."""
         limit = _REQUEST_TIMEOUT if timeout is None else timeout
         return await self._ask(node_id, lambda member: call_actor(member, request, attempts, limit), limit)
 
     def stream(self, node_id: NodeId, request: InvocationRequest, *, timeout: float) -> AsyncGenerator[JsonText, None]:
-        """See OtherNodes."""
+        """Call a streaming method on another node, and yield its values. See `OtherNodes`."""
         return stream_actor(self._network, self._member, node_id, request, timeout)
 
     def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
-        """See OtherNodes."""
+        """Subscribe to a topic on another node, and yield its updates. See `OtherNodes`."""
         return _subscribe_at(self._network, self._member, node_id, topic, forwards)
 
     async def take_part(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int, timeout: float
     ) -> JsonText:
-        """See OtherCoordinators."""
+        """Call an actor on another node as part of a transaction. See `OtherCoordinators`."""
         sent = replace(request, attempt=Attempt.FIRST)  # the wire has no more
 
         async def work(member: Member) -> JsonText:
@@ -186,7 +186,7 @@ class Calls:
         return await self._ask(node_id, work, timeout)
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
-        """See OtherCoordinators."""
+        """Send a call to its transaction's coordinator, which makes the call. See `OtherCoordinators`."""
         context = request.transaction
         assert context is not None  # noqa: S101  # for type checkers
         limit = _REQUEST_TIMEOUT if timeout is None else timeout
@@ -204,7 +204,7 @@ class Calls:
         return await self._ask(context.coordinator, work, limit)
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
-        """See OtherCoordinators."""
+        """Pass the id and result of a nested transaction to the coordinator. See `OtherCoordinators`."""
         return await self._ask(
             attempt.coordinator,
             lambda member: member.system.transactions.find(attempt).nest(transaction, result),
@@ -212,25 +212,25 @@ class Calls:
         )
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """See OtherCoordinators."""
+        """Ask the coordinator for the state of a transaction's attempt. See `OtherCoordinators`."""
         return await self._ask_briefly(
             attempt.coordinator, lambda one: one.system.transactions.answer(attempt, wound=wound)
         )
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        """See OtherCoordinators."""
+        """Tell the node `home` to release the actors that an attempt has locked. See `OtherCoordinators`."""
         return await self._ask_briefly(home, lambda member: member.system.transactions.release(attempt))
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """See OtherCoordinators."""
+        """Send the changes of a committed attempt to the node `home`. See `OtherCoordinators`."""
         await self._ask_briefly(home, lambda member: member.system.transactions.finish(attempt, changes))
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        """See OtherTrails."""
+        """Continue a search for a deadlock at a call on another node. See `OtherTrails`."""
         return await self._ask(node_id, lambda member: member.system.deadlocks.follow(call_id, trail), _PATIENCE)
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """See OtherTrails."""
+        """Continue a search for a deadlock at a transaction's coordinator. See `OtherTrails`."""
         return await self._ask(
             transaction.coordinator,
             lambda member: member.system.deadlocks.follow_transaction(transaction, trail),
@@ -240,7 +240,7 @@ class Calls:
     async def send_message(
         self, target: AddressableReference, message: TransactionMessage, *, node: NodeId | None = None
     ) -> None:
-        """See TransactionSender."""
+        """Deliver a message of two-phase commit to the target's node. See `TransactionSender`."""
         home = await self._member.directory.resolve_addressable(target) if node is None else node
         sender = self._member.node_id
 
@@ -255,15 +255,15 @@ class Calls:
             raise from_description(refusal, peer=str(home))
 
     async def ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
-        """See `Probation`."""
+        """Ask a node for its verdict on an attempt at a call that is suspected of crashing nodes. See `Probation`."""
         return await self._ask_briefly(node_id, lambda member: member.wiring.hosting.probation.verdict(life, mark))
 
     def own_address(self) -> str:
-        """See OtherRunners."""
+        """Return the address at which other nodes reach this node: its name. See `OtherRunners`."""
         return self._member.node_id.key
 
     async def ask_runner(self, address: str, question: Question) -> Report:
-        """See OtherRunners."""
+        """Ask the node at `address` about a workflow step that it runs. See `OtherRunners`."""
         try:
             return await self._ask(
                 NodeId(address), lambda member: member.report_step(question), question.hold + _REQUEST_TIMEOUT
@@ -272,23 +272,27 @@ class Calls:
             return Report()
 
     async def reach_peer(self, timeout: float) -> None:
-        """See OtherRunners."""
+        """Raise ConnectError if there are other nodes and none of them answers. See `OtherRunners`."""
         peers = [NodeId(name) for name in self._network.hosts if name != self._member.node_id.key]
         probes = [self._ask(peer, lambda _: asyncio.sleep(0), timeout) for peer in peers]
         if probes and all(await asyncio.gather(*probes, return_exceptions=True)):
             raise ConnectError("no other member answers")
 
     def forget(self, node_id: NodeId) -> None:
-        """See Peers. Calls to a dead node fail by themselves."""
+        """Call `on_gone`. There is no connection to close: calls to a dead node fail by themselves."""
         self.on_gone()
 
 
 class Member(LocalNode):
-    """A running node; a restart makes a new one. It has `system` once it has started.
+    """One incarnation of a simulated node. It has the attribute `system` once it has started.
 
-    replayed: entries that its store holds already. resources: take part in two-phase commit, by name. partners: the
-    nodes of other clusters. around_steps: is entered for each attempt at a step of a workflow, with its actor and name.
-    runner_patience: see `Runners.patience`.
+    Args:
+        replayed: the number of log entries that the node's store already holds.
+        resources: the participants in two-phase commit, by name.
+        partners: the nodes of other clusters.
+        runner_patience: how long the node waits for a silent runner of a step; see `Runners.patience`.
+        around_steps: returns a context that is entered for each attempt at a workflow's step. It gets the node, the
+            actor and the step's name.
     """
 
     def __init__(
@@ -337,7 +341,7 @@ class Member(LocalNode):
         self.process.spawn(move(), "move actors")
 
     async def report_step(self, question: Question) -> Report:
-        """Answer as `StepsService` does."""
+        """Answer another node's question about a workflow step that runs here, as `StepsService` does."""
         return await self.actors._workflows.load().strays.report(question)
 
     def retry_parked(self) -> None:
@@ -368,7 +372,7 @@ class Member(LocalNode):
         self.system = self.actors
 
     def _prepare(self) -> None:
-        """Change the parts before they start."""
+        """Hook `around_steps` into the workflow engine before the node's parts start. Subclasses add to this."""
         observer, watch = self.wiring.hosting.actors._workflows.engine.telemetry, self._around_steps
         usual = observer.attempt
 

@@ -44,7 +44,12 @@ class Host(Protocol):
 
 
 class Network(kernel.Network[_Host]):
-    """mean_delay: seconds that a message takes. serving: the open calls of each process, with their tasks."""
+    """A simulated network whose calls and errors behave as in gRPC.
+
+    Attributes:
+        mean_delay: the mean seconds that a message takes.
+        serving: the open calls of each process, with their tasks.
+    """
 
     def __init__(self, world: World) -> None:
         super().__init__(world.after, world.stream("network"), world.coverage)
@@ -68,7 +73,7 @@ class Network(kernel.Network[_Host]):
     async def call(
         self, source: Host, target: NodeId, work: Callable[[_Host], Awaitable[_Result]], *, timeout: float
     ) -> _Result:
-        """Let another host do something, and return the result. Raises what a caller of gRPC gets."""
+        """Run `work(host)` on the target host, and return the result. Raises the errors that a gRPC caller gets."""
         call = _Carried(self, source.process, target, work)
         try:
             async with asyncio.timeout(timeout):
@@ -114,7 +119,7 @@ class Network(kernel.Network[_Host]):
 
 
 class _Carried(Call, Generic[_Host, _Result]):
-    """A call that a task of its host serves."""
+    """A call on the simulated network, which the target host serves in a new task."""
 
     network: Network[_Host]
 

@@ -33,7 +33,11 @@ BANK_RULES = {
 
 
 class Witness:
-    """Follows the log, and compares what it does with what the customers wanted. operations: number → operation."""
+    """Follows the committed log, and checks it against the operations that the bank's customers asked for.
+
+    Args:
+        operations: the customers' operations, by number.
+    """
 
     def __init__(self, world: World, operations: Mapping[int, Operation], *, has_indexes: bool) -> None:
         self.machine = RecordsMachine()
@@ -45,7 +49,7 @@ class Witness:
         self._records: dict[str, bytes | None] = dict.fromkeys(ACCOUNTS)
 
     def entry(self, index: int, machine: str, data: bytes) -> None:
-        """Take an entry that was committed."""
+        """Apply a committed log entry, and check its changes to the accounts. Raises Violation."""
         if machine != ACTORS:
             return
         self.machine.apply(index, data)
@@ -120,7 +124,11 @@ class Witness:
                 self._fail("durability", f"{operation} was answered as entry {length} of {name}, which has {book}")
 
     def check_end(self, outside: Mapping[str, list[int]]) -> None:
-        """Check the whole history. outside: by kind, operations that have moved money out of the bank or into it."""
+        """Check the whole history of operations at the end of the run. Raises Violation.
+
+        Args:
+            outside: by kind, the numbers of the operations that have moved money out of the bank or into it.
+        """
         for book in self.books.values():
             for place, (number, time) in enumerate(book):
                 # Money from outside may arrive after the answer, but nobody can see the account without it meanwhile.

@@ -26,9 +26,9 @@ __all__ = ["BANK_FAULTS", "BankSimulation", "run_bank"]
 BANK_FAULTS = {**FAULTS, "ambush at the vault": 2}
 #: Share of the runs with another cluster.
 _ABROAD = 0.35
-#: Share of those whose accounts have a collection and indexes.
+#: Share of the runs whose accounts have a collection and indexes.
 _INDEXED = 0.5
-#: Share of those again with subscribers.
+#: Share of the runs with indexes that also have subscribers.
 _LIVE = 0.5
 
 
@@ -40,7 +40,12 @@ def run_bank(
     plan: Plan | None = None,
     traced: bool = False,
 ) -> Report:
-    """Run one seed. nodes: None: 3. config: its `steps` and `clients` count, the rest is for Raft."""
+    """Simulate a bank of durable actors for one seed, and return the report.
+
+    Args:
+        nodes: the number of nodes. None takes 3.
+        config: only its `steps` and `clients` are used. The other settings are for the Raft simulator.
+    """
     return BankSimulation(seed, nodes or 3, plan or full_plan(config), traced=traced).run()
 
 

@@ -13,7 +13,11 @@ __all__ = ["Vault"]
 
 
 class Vault:
-    """Its content survives everything. content: numbers of operations that have moved money in or out."""
+    """A simulated database that takes part in two-phase commit. Its content survives every fault.
+
+    Attributes:
+        content: the numbers of the operations that have moved money in or out.
+    """
 
     #: Called once in the process that commits next, right after the commit.
     ambush: Callable[[], None] | None = None
@@ -31,7 +35,7 @@ class Vault:
         await asyncio.sleep(self._random.expovariate(1 / 0.005))
 
     async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:
-        """See Resource."""
+        """Prepare a transaction's operations. One call in ten raises StorageError. See `Resource`."""
         await self._work()
         if self._random.random() < 0.1:
             raise StorageError("the vault is full")
@@ -39,12 +43,12 @@ class Vault:
             self.prepared[transaction] = [int(str(operation.operation_data)) for operation in operations]
 
     async def commit(self, transaction: str) -> None:
-        """See Resource."""
+        """Add a transaction's prepared operations to the content. See `Resource`."""
         await self._work()
         self._end(transaction, is_commit=True)
 
     async def abort(self, transaction: str) -> None:
-        """See Resource."""
+        """Drop a transaction's prepared operations. See `Resource`."""
         await self._work()
         self._end(transaction, is_commit=False)
 

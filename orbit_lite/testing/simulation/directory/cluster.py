@@ -22,7 +22,7 @@ _HOSTED = NodeCapabilities(("Account",), 100_000)
 
 
 class Cluster:
-    """Nodes in the time of a world."""
+    """Simulated nodes that use the directory on etcd. It checks the rules at each call to an actor."""
 
     def __init__(self, world: World, actors: int, *, batching: float = 0.0) -> None:
         self.world = world
@@ -52,7 +52,7 @@ class Cluster:
         self.world.wait(self.disagreement, 3 * LEASE)
 
     def disagreement(self) -> str:
-        """Return what is missing until all nodes know the same members and owners, and all owners serve."""
+        """Return "" if all nodes know the same members and owners and all owners serve, or else what is missing."""
         directories = {node.directory.session.holdings.life: node.directory for node in self.alive}
         owners = next(iter(directories.values())).session.view.owners
         for owner in dict.fromkeys(owners):

@@ -22,7 +22,11 @@ class Backup(NamedTuple):
 
 
 class MemoryEtcd:
-    """The server; see `Store` for its calls. batching: seconds for which it collects changes for its watchers."""
+    """An etcd server in memory. `Store` describes its calls.
+
+    Args:
+        batching: the seconds for which the server collects changes before it sends them to its watchers.
+    """
 
     def __init__(self, after: Schedule, *, batching: float = 0.0) -> None:
         self.is_up = True

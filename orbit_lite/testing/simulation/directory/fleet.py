@@ -1,7 +1,7 @@
-"""A large cluster goes through what large clusters go through, and each phase is measured.
+"""Measures the directory on etcd in a large simulated cluster, through starts, failures, an upgrade and an outage.
 
-Messages take a millisecond, and computing takes no time. So the seconds are those of the protocol's timers; the counts
-say how much work real machines would have to do meanwhile.
+Messages take a millisecond, and computing takes no time. So the measured seconds come from the protocol's timers. The
+counts say how much work real machines would have to do meanwhile.
 """
 
 from __future__ import annotations
@@ -32,11 +32,16 @@ _CALL_INTERVAL = 50.0
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """What one phase cost.
+    """The cost of one phase in the simulation of a large cluster, such as a rolling upgrade.
 
-    seconds, leases: from its last event until all nodes agree and all partitions serve. watched: keys that etcd sent to
-    all nodes together. reports, lookups: calls between nodes. placements: most homes of actors that one node keeps.
-    memory_bytes: members and placements on that node.
+    Attributes:
+        seconds: the time from the phase's last event until all nodes agree and all partitions serve.
+        leases: the same time, in lease durations.
+        watched: the number of keys that etcd sent to all nodes together.
+        reports: the calls between nodes that ask for a report of placed actors.
+        lookups: the calls between nodes that ask where an actor lives.
+        placements: the most actor placements that one node keeps.
+        memory_bytes: the size of the members and placements on that node.
     """
 
     name: str

@@ -66,7 +66,7 @@ class Network(kernel.Network["Node"]):
 
 
 class MemoryPeer:
-    """Implements Peer."""
+    """The directory's `Peer` in a simulation: calls another node over the simulated network."""
 
     def __init__(self, network: Network, caller: Node, url: str) -> None:
         self._call = network.call_node
@@ -87,7 +87,7 @@ class MemoryPeer:
 
 
 class MemoryStore:
-    """Implements Store."""
+    """The directory's `Store` in a simulation: calls a `MemoryEtcd` over the simulated network."""
 
     def __init__(self, network: Network, node: Node) -> None:
         self._network = network

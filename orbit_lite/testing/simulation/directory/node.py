@@ -18,7 +18,11 @@ __all__ = ["Node"]
 
 
 class Node:
-    """Implements Host. post: calls back in the node's event loop."""
+    """A simulated node, which is the `Host` of a real `EtcdDirectory`.
+
+    Args:
+        post: schedules a callback in the node's event loop.
+    """
 
     def __init__(self, info: NodeInfo, network: Network, post: Callable[..., object], *, incarnation: int = 1) -> None:
         self.info = info
@@ -68,7 +72,7 @@ class Node:
         return self.is_alive and (self.directory.epoch_of(actor) == epoch or (actor in ending and now < until))
 
     def kill(self) -> None:
-        """Fall silent at once."""
+        """Stop the node at once, without a message to etcd or to other nodes."""
         self.spawn(partial(self.directory.stop, 0.0))
         self.is_alive = False
 

@@ -54,7 +54,12 @@ def run_directory(
     plan: Plan | None = None,
     traced: bool = False,
 ) -> Report:
-    """Run one seed. nodes: None: 3 and 5 by turns. config: its `steps` and `clients` count, the rest is for Raft."""
+    """Simulate the directory on etcd for one seed, and return the report.
+
+    Args:
+        nodes: the number of nodes. None takes 3 for even seeds and 5 for odd seeds.
+        config: only its `steps` and `clients` are used. The other settings are for the Raft simulator.
+    """
     return _DirectorySimulation(seed, nodes or (5 if seed % 2 else 3), plan or full_plan(config), traced=traced).run()
 
 

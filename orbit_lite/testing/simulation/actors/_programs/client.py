@@ -65,7 +65,7 @@ class Clients:
 
 
 class _Line:
-    """All that lies between a client and its node: the pool, its channel, and the peer that calls actors."""
+    """A stand-in for the pool, the channel and the peer of a client. It sends calls over the simulated network."""
 
     policy = SimpleNamespace(failover=FAILOVER)
 
@@ -131,7 +131,7 @@ class _Line:
 
 
 class _Attend:
-    """The call `Attend`."""
+    """A simulated `Attend` call: the open stream by which a client shows its node that it is alive."""
 
     def __init__(self, clients: Clients, node_id: NodeId) -> None:
         self._clients = clients

@@ -1,4 +1,4 @@
-"""Changes and reads an actor's collections and indexed fields with the public API, beside the model."""
+"""Edits and reads an actor's collections and indexed fields by the public API, to compare them with the model."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ _Check: TypeAlias = Callable[[object, Callable[[Model], object]], None]
 
 @dataclass
 class Changes:
-    """The state of an actor. numbers: those of its changes."""
+    """The state of an actor in a random program.
+
+    Attributes:
+        numbers: the numbers of the changes that were made to the actor.
+    """
 
     numbers: list[int] = field(default_factory=list)
     tag: Annotated[int, Indexed] = 0
@@ -35,7 +39,11 @@ class EarlierChanges:
 
 
 class Contents:
-    """What an actor saves. notes: the numbers of the changes that leave the state alone."""
+    """The saved state and collections of an actor in a random program.
+
+    Attributes:
+        notes: the numbers of the changes that leave the state alone.
+    """
 
     state: Changes
     table: DurableDict[int, list[int]]
@@ -44,7 +52,10 @@ class Contents:
 
 
 async def edit(actor: Contents, number: int, kind: str, key: int) -> None:
-    """Make a change, of which `Model.apply` is the plain form. Nothing awaits between its edit and its number."""
+    """Make one edit to an actor, and append the change's number to its state. `Model.apply` does the same in a model.
+
+    Nothing awaits between the edit and the appending of the number.
+    """
     value = None
     match kind:
         case "note":
@@ -87,7 +98,7 @@ def _edit_at_once(actor: Contents, number: int, kind: str, key: int) -> None:
 
 
 async def look(actor: Contents, kind: str, key: int, check: _Check) -> None:
-    """Read a collection."""
+    """Read one of an actor's collections, and pass the result to `check` with the equivalent read of the model."""
     is_reversed = key % 2 == 1
     match kind:
         case "get":

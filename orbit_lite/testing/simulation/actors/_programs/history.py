@@ -1,4 +1,7 @@
-"""Notes what the programs do and see, and gives each change the unit that the documented guarantees give it."""
+"""Records what random programs do and see, so that `oracle` can judge which changes must be saved.
+
+Each change is assigned to a unit: a group of changes that the documented guarantees commit together or not at all.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,16 @@ _DENIED = "`outcome` had said that its id has not committed"
 
 @dataclass(eq=False, slots=True)
 class Transact:
-    """One call of `transact`.
+    """The record of one call of `transact`.
 
-    outer: the function that it is nested in. keys: the actors that it may lock. barred: the ids of which `outcome` has
-    said meanwhile that they have not committed. end: when it returned or raised. has_yielded: it raised, and its method
-    may run again. may_go_on: it was cancelled, perhaps during its commit, for which its method's call then waits.
+    Attributes:
+        outer: the transaction function in which this call is nested, if any.
+        keys: the actors that the transaction may lock.
+        barred: the transaction ids that `outcome` has reported as not committed during this call.
+        end: when the call returned or raised.
+        has_yielded: whether the call raised a retryable abort, so that its method may run again.
+        may_go_on: whether the call was cancelled, perhaps during its commit. The call of its method then waits for the
+            commit.
     """
 
     step: Step
@@ -44,7 +52,11 @@ class Transact:
 
 @dataclass(eq=False, slots=True)
 class Run:
-    """One run of a transaction's function. open: its calls and nested transactions that have not ended."""
+    """The record of one execution of a transaction's function.
+
+    Attributes:
+        open: the number of its calls and nested transactions that have not ended.
+    """
 
     transact: Transact
     unit: Unit
@@ -60,7 +72,12 @@ class Run:
 
 @dataclass(eq=False, slots=True)
 class Call:
-    """One call of an actor. run: the function that it belongs to. veto: why it must not count."""
+    """The record of one call of an actor.
+
+    Attributes:
+        run: the execution of a transaction's function that the call belongs to.
+        veto: why the call must not take effect, or "".
+    """
 
     number: int
     step: Step
@@ -72,11 +89,14 @@ class Call:
 
 @dataclass(eq=False, slots=True)
 class Turn:
-    """One run of a method.
+    """The record of one execution of an actor's method.
 
-    unit: gets its changes now. leaving: the unit whose value a stream has yielded, until the stream continues.
-    changes: those outside its transactions. is_tainted: it only reads, and it or a reader beside it made a change.
-    edits: the kinds of those that it and its tasks have tried.
+    Attributes:
+        unit: the unit to which the method's changes currently belong.
+        leaving: the unit whose value a stream has yielded, until the stream continues.
+        changes: the changes that the method made outside its transactions.
+        is_tainted: whether the method is read-only, and it or a concurrent reader made a change.
+        edits: the kinds of edits that the method and its tasks have tried.
     """
 
     call: Call
@@ -97,13 +117,13 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Where a step runs: in which method, and in which function within that. Tasks inherit it."""
+    """The method, and the transaction function within it, in which a step runs. Tasks inherit their place."""
 
     turn: Turn | None = None
     function: Run | None = None
 
     def transaction(self) -> tuple[Run | None, str]:
-        """Return the function that owns a call from here, and why that call must not count."""
+        """Return the transaction function that owns a call made here, and why the call must not count, or ""."""
         run, turn = self.function, self.turn
         if run is None and turn is not None and (run := turn.call.run) is not None:
             if turn.is_over:
@@ -119,9 +139,13 @@ class Place:
 
 
 class History:
-    """is_calm: nothing fails but the programs. saved: the changes in the log. edits: those of changes, by number.
+    """Records the calls, changes and transactions of all random programs in a run, and checks the rules on them.
 
-    erasable: the keys of the actors that programs may erase, so that their changes need not stay.
+    Attributes:
+        is_calm: whether the run has no faults, so that only the programs themselves fail.
+        saved: the numbers of the changes in the log.
+        edits: the edit of each change, by the change's number.
+        erasable: the keys of the actors that programs may erase, so that their changes need not stay.
     """
 
     def __init__(self, world: World) -> None:
@@ -149,7 +173,7 @@ class History:
         return unit
 
     def compare(self, rule: str, read: str, found: object, possible: list[object]) -> None:
-        """Note the result of a read. possible: those of the model."""
+        """Check that the result of a read is among the results that the model allows, or else fail `rule`."""
         self._note(read, f"gets {found}")
         self._world.coverage[f"{rule} compared"] += 1
         if found not in possible:
@@ -158,14 +182,14 @@ class History:
     # ------------------------------------------------------------ calls
 
     def new_call(self, step: Step, run: Run | None = None, veto: str = "") -> Call:
-        """Return a call, which its actor finds in `calls`."""
+        """Create the record of a call, and store it in `calls`, where the called actor finds it."""
         call = Call(next(self._numbers), step, run, veto)
         self.calls[call.number] = call
         return call
 
     @contextmanager
     def calling(self, step: Step, place: Place) -> Iterator[Call]:
-        """Surround the caller's side of a call."""
+        """Record the caller's side of a call that the block makes, and check the error that it may raise."""
         run, veto = place.transaction()
         call = self.new_call(step, run, veto)
         if run is not None:
@@ -189,7 +213,7 @@ class History:
 
     @contextmanager
     def _within(self, run: Run | None) -> Iterator[None]:
-        """Surround a call or a nested transaction, which must end before its function, and not begin after it."""
+        """Record a call or nested transaction in `run`. It must begin and end before that function ends."""
         if run is None:
             yield
             return
@@ -218,7 +242,7 @@ class History:
             self.fail("blame", f"{turn.unit} took no slug, and failed: {error}")
 
     def answered(self, call: Call, number: int, seen: list[int]) -> None:
-        """Note a result: the number of the unit that gave it, and the changes that it saw."""
+        """Record a call's result: the `number` of the unit that returned it, and the changes that it has `seen`."""
         unit = self._units[number]
         unit.is_confirmed = True
         self._note(f"call #{call.number}", f"gets the result of {unit}")
@@ -232,7 +256,7 @@ class History:
 
     @contextmanager
     def turn(self, call: Call) -> Iterator[Turn]:
-        """Surround a method's body."""
+        """Record the execution of a method's body, which runs in the block."""
         turn = Turn(call, self._unit(f"method of {call.step.key}", call.run, call.veto))
         turn.unit.claims[call] = turn
         call.turns.append(turn)
@@ -260,7 +284,7 @@ class History:
 
     @contextmanager
     def yielding(self, turn: Turn) -> Iterator[None]:
-        """Surround a stream's `yield`, which ends a unit."""
+        """Record a stream's `yield`, which ends one unit of changes and begins the next."""
         self._note(turn.unit, "yields")
         turn.leaving, turn.unit = turn.unit, self._unit(turn.unit.name, turn.call.run, turn.call.veto)
         yield
@@ -268,7 +292,11 @@ class History:
 
     @contextmanager
     def changing(self, place: Place, number: int | None = None, edit: Edit | None = None) -> Iterator[int]:
-        """Surround the line that changes a state, or schedules the call of this number. Yield the change's number."""
+        """Record the state change or the scheduled call that the block makes. Yield the change's number.
+
+        Args:
+            number: the number of the scheduled call. None draws a new number.
+        """
         turn = place.turn
         assert turn is not None  # noqa: S101  # only methods have such steps
         number, may_be_gone = number or next(self._numbers), edit is not None and turn.call.step.key in self.erasable
@@ -314,7 +342,7 @@ class History:
 
     @contextmanager
     def transacting(self, step: Step, place: Place) -> Iterator[Transact]:
-        """Surround a call of `transact`."""
+        """Record the call of `transact` that the block makes, and how it ends."""
         outer, veto = place.transaction()
         transact = Transact(step, place, outer, veto)
         if (turn := place.turn) is not None and not turn.is_over:
@@ -344,7 +372,7 @@ class History:
 
     @contextmanager
     def running(self, transact: Transact) -> Iterator[Run]:
-        """Surround the body of a transaction's function."""
+        """Record the execution of a transaction's function, which runs in the block."""
         name, turn, outer = transact.step.id, transact.place.turn, transact.outer
         run = Run(transact, self._unit(f"function {name}" if name else "function", outer, transact.veto))
         run.unit.claims[name or transact] = run
@@ -374,7 +402,7 @@ class History:
             run.is_over = True
 
     def committed(self, transact: Transact, number: int) -> None:
-        """Note the result of `transact`: the number of the unit whose function gave it."""
+        """Record that `transact` has returned the result of the function whose unit has this number."""
         unit = self._units[number]
         self._note(_name_of(transact.place), f"gets the result of {unit}")
         is_own = any(run.unit is unit for run in transact.runs)
@@ -387,11 +415,15 @@ class History:
             confirmed.is_confirmed = True
 
     def running_under(self, name: str) -> list[Run]:
-        """Return the functions of this id that the cluster knows of by now."""
+        """Return the executions of transaction functions with the id `name` that the cluster knows of by now."""
         return [run for run in self._runs if run.transact.step.id == name and (run.has_called or run.unit.is_confirmed)]
 
     def told(self, name: str, outcome: Outcome, before: list[Run]) -> None:
-        """Note what `outcome` has returned. before: `running_under` when it was asked."""
+        """Record what `outcome` has returned for the transaction id `name`.
+
+        Args:
+            before: the result of `running_under` at the time when `outcome` was called.
+        """
         self._note("outcome", f"of {name} is {outcome.result or 'not committed'}")
         if outcome.is_committed:
             for unit in self._units[json.loads(outcome.result)].chain():
@@ -404,7 +436,7 @@ class History:
                 run.attempt.transact.barred.add(name)
 
     def free_since(self) -> dict[str, float]:
-        """Return for each actor when its last transaction ended. Actors that one may still hold are left out."""
+        """Return for each actor when its last transaction ended, or the current time if a transaction is open."""
         ends = dict.fromkeys(KEYS, 0.0)
         for transact in (run.transact for run in self._runs if run.transact.outer is None):
             for key in transact.keys:

@@ -23,7 +23,7 @@ _PATIENCE = 5.0
 
 
 class Failure(Exception):
-    """An error of a program's own."""
+    """The error that a random program raises on purpose."""
 
 
 #: What programs raise, besides the errors of the cluster.
@@ -32,7 +32,12 @@ ERRORS = (Failure, TimeoutError, ExceptionGroup, asyncio.CancelledError)
 
 @dataclass(slots=True)
 class Stage:
-    """What all programs of a run share. tasks: those that they started, until they end. moments: see `Saved`."""
+    """The data that all programs of a run share.
+
+    Attributes:
+        moments: the saved states of the actors after each change; see `Saved`.
+        tasks: the tasks that the programs started and that have not ended.
+    """
 
     history: History
     moments: list[dict[str, Changes]] = field(default_factory=list)
@@ -41,7 +46,10 @@ class Stage:
 
 @actor(PERFORMER)
 class Performer(Contents):
-    """Each method takes the number of a call, and runs that call's steps. A result is [unit, *changes in the state]."""
+    """The actor of random programs. Each method takes the number of a recorded call, and runs that call's steps.
+
+    A result is the number of the method's unit, followed by the numbers of the changes in the state.
+    """
 
     context: ActorContext
 
@@ -90,14 +98,19 @@ class Performer(Contents):
 
 @actor(PERFORMER)
 class EarlierPerformer(Performer):
-    """The class in a version of the program that has no indexes yet."""
+    """`Performer` in an earlier version of the program, which has no indexes yet."""
 
     state: EarlierChanges  # type: ignore[assignment]
 
 
 @dataclass(frozen=True, slots=True)
 class Interpreter:
-    """Has a method for each kind of step. access: a node, a client, or the context of `performer`."""
+    """Runs the steps of a random program. It has one method for each kind of step.
+
+    Attributes:
+        access: makes the calls: a node, a client, or the context of `performer`.
+        performer: the actor in whose method the steps run, if any.
+    """
 
     stage: Stage
     access: ActorAccess
@@ -135,7 +148,7 @@ class Interpreter:
         await contents.look(self.performer, step.variant, step.count, check)
 
     async def find(self, step: Step) -> None:
-        """Run a query, which must return what was saved at one moment of it."""
+        """Run a query, and check that its result matches the saved states at some moment while it ran."""
         moments, first = self.stage.moments, len(self.stage.moments) - 1
         found, query = await queries.ask(partial(self.access.find, Performer), step.variant, step.count)
         self.stage.history.compare("queries", str(step), found, [query(states) for states in moments[first:]])
@@ -150,14 +163,14 @@ class Interpreter:
             raise Failure from error
 
     async def call(self, step: Step) -> None:
-        """Let an actor run the body."""
+        """Call an actor's method, which runs the step's body."""
         history, method = self.stage.history, "read_only_call" if step.is_read_only else "call"
         with history.calling(step, self.place) as call:
             result: Any = await self.access.actor(PERFORMER, step.key).invoke(method, call.number, timeout=_PATIENCE)
             history.answered(call, result[0], result[1:])
 
     async def stream(self, step: Step) -> None:
-        """Let an actor yield between the parts of the body, and leave after `count` values."""
+        """Call a streaming method that yields between the parts of the step's body. Stop after `count` values."""
         history, method = self.stage.history, "read_only_stream" if step.is_read_only else "stream"
         with history.calling(step, self.place) as call:
             values: Any = self.access.actor(PERFORMER, step.key).stream(method, call.number, timeout=_PATIENCE)
@@ -194,7 +207,7 @@ class Interpreter:
             await asyncio.sleep(seconds)
 
     async def fail(self, _: Step) -> None:
-        """Raise."""
+        """Raise `Failure`."""
         raise Failure
 
     async def catch(self, step: Step) -> None:
@@ -210,12 +223,12 @@ class Interpreter:
         self.start(self.catch(step))
 
     async def gather(self, step: Step) -> None:
-        """Run the branches at once, or `count` at a time. If one raises, the others continue."""
+        """Run the step's branches concurrently, at most `count` at a time if set. An error cancels no branch."""
         branch = self._branch(step)
         await asyncio.gather(*(self.start(branch(inner)) for inner in step.body))
 
     async def task_group(self, step: Step) -> None:
-        """Like `gather`, but if one raises, the others are cancelled."""
+        """Run the step's branches in a TaskGroup: if a branch raises, the other branches are cancelled."""
         branch = self._branch(step)
         async with asyncio.TaskGroup() as group:
             for inner in step.body:
@@ -231,7 +244,7 @@ class Interpreter:
         return branch
 
     async def wait_for(self, step: Step) -> None:
-        """Give the body `seconds`."""
+        """Run the step's body with a timeout of `step.seconds`."""
         await asyncio.wait_for(self.sequence(step), step.seconds)
 
     async def shield(self, step: Step) -> None:
@@ -254,9 +267,9 @@ class Interpreter:
 
 @types.coroutine
 def _interrupted(work: Coroutine[Any, Any, None], moment: int, limit: asyncio.Timeout) -> Generator[Any, None, None]:
-    """Run the coroutine, and let the limit expire at this moment.
+    """Run a coroutine, and expire the timeout `limit` at the point with the number `moment`.
 
-    Each await has two: when it begins, and when its result is there but the task has not taken it.
+    Each await has two such points: when it begins, and when its result is ready but the task has not taken it.
     """
     awaits, is_over = 0, False
     error: BaseException | None = None

@@ -29,7 +29,13 @@ EDITS = {
 
 
 class Edit(NamedTuple):
-    """key: a small number: a key of the dict, a count, or a field's value. is_checked: its class has the indexes."""
+    """One edit of an actor's collections or indexed fields.
+
+    Attributes:
+        kind: a key of `EDITS`.
+        key: a small number: a key of the dict, a count, or a field's value.
+        is_checked: whether the actor's class had the indexes, so that uniqueness was checked.
+    """
 
     kind: str
     key: int
@@ -38,7 +44,14 @@ class Edit(NamedTuple):
 
 @dataclass(slots=True)
 class Model:
-    """table: the dict. queue: the list, by position. end: its next position. is_checked: see `Edit`, for the slug."""
+    """The expected contents of an actor's collections and indexed fields, as plain Python values.
+
+    Attributes:
+        table: the durable dict.
+        queue: the durable list, by position.
+        end: the list's next position.
+        is_checked: whether the slug was set by a class that checks its uniqueness.
+    """
 
     table: dict[int, list[int]] = field(default_factory=dict)
     queue: dict[int, int] = field(default_factory=dict)
@@ -76,7 +89,11 @@ class Model:
 
 
 def model_of(numbers: Iterable[int], edits: Mapping[int, Edit]) -> Model:
-    """Return what an actor must have whose state has these numbers. edits: by number."""
+    """Return the expected contents of an actor whose state lists these change numbers.
+
+    Args:
+        edits: the edit of each change, by the change's number.
+    """
     model = Model()
     for number in numbers:
         model.apply(number, edits[number])

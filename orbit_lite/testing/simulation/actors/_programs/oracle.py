@@ -12,14 +12,15 @@ from dataclasses import dataclass, field
 
 @dataclass(eq=False, slots=True)
 class Unit:
-    """Changes that count together.
+    """A group of changes that take effect ("count") together or not at all.
 
     Attributes:
-        parent: the run of a function that it is part of.
-        veto: why it must not count; empty: it may.
-        is_confirmed: a caller has its result, so it counts if its parent does.
-        seen: the changes that its calls have returned, which must be saved if it counts.
-        claims: what may count only once, such as a transaction's id, and the run of it that this unit belongs to.
+        parent: the unit of the transaction function that this unit is part of.
+        veto: why the unit must not count, or "" if it may.
+        is_confirmed: whether a caller has the unit's result. The unit then counts if its parent does.
+        seen: the changes that its calls have returned, which must be saved if the unit counts.
+        claims: maps each thing that may count only once, such as a transaction's id, to the execution of it that this
+            unit belongs to.
     """
 
     number: int
@@ -31,7 +32,7 @@ class Unit:
     claims: dict[Hashable, object] = field(default_factory=dict)
 
     def chain(self) -> Iterator[Unit]:
-        """Yield this unit and those that it is part of."""
+        """Yield this unit, then its parent, and so on."""
         unit: Unit | None = self
         while unit is not None:
             yield unit
@@ -51,9 +52,12 @@ class Unit:
 
 @dataclass(eq=False, slots=True)
 class Change:
-    """A change of a state, or a scheduled call. must: it is saved if one of these counts. may: and only then.
+    """A change of an actor's state, or a scheduled call, with the units that decide whether it is saved.
 
-    may_be_gone: a later change may erase it before it is saved.
+    Attributes:
+        must: the change must be saved if any of these units counts.
+        may: the change may be saved only if one of these units counts.
+        may_be_gone: whether a later change may erase this change before it is saved.
     """
 
     number: int
@@ -63,7 +67,12 @@ class Change:
 
 
 def broken_rules(units: Iterable[Unit], changes: Iterable[Change], saved: Container[int]) -> Iterator[tuple[str, str]]:
-    """Yield each rule that is broken once all work has ended, with the details. units: parents first."""
+    """Yield the name and details of each broken rule. Call this once all work has ended.
+
+    Args:
+        units: all units, with parents before their children.
+        saved: the numbers of the changes in the log.
+    """
     proven: set[Unit] = set()
     for change in changes:
         if change.number in saved:

@@ -1,4 +1,4 @@
-"""Queries with the public API, each beside its plain form."""
+"""The queries of random programs. Each has an equivalent function on plain states, to compare the results."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ _States: TypeAlias = Mapping[str, Changes]
 
 
 async def ask(find: Callable[..., Query[Changes]], kind: str, key: int) -> tuple[object, Callable[[_States], object]]:
-    """Return the result of a query, and the same query of plain states. find: takes the conditions."""
+    """Run a query. Return its result, and a function that computes the expected result from plain states.
+
+    Args:
+        find: takes the conditions, and returns the query.
+    """
     match kind:
         case "tag":
             return dict(await find(tag=key)), partial(_where, lambda state: state.tag == key)

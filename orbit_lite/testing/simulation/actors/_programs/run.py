@@ -79,14 +79,19 @@ def run_programs(
     plan: Plan | None = None,
     traced: bool = False,
 ) -> Report:
-    """Run one seed. nodes: None: 3. config: its `steps` count, the rest is for Raft."""
+    """Simulate random programs on a cluster for one seed, and return the report.
+
+    Args:
+        nodes: the number of nodes. None takes 3.
+        config: only its `steps` are used. The other settings are for the Raft simulator.
+    """
     plan = plan or Plan(4 * full_plan(config).steps, 1, calm=Random(seed).random() >= _FAULTY)
     with virtual_clock((simulation := _ProgramSimulation(seed, nodes or 3, plan, traced=traced)).world):
         return simulation.run()
 
 
 class _Node(ActorAccess):
-    """What a program on a node calls."""
+    """Gives a program that runs on a node access to that node's actor system."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -96,7 +101,7 @@ class _Node(ActorAccess):
 
 
 class _SlowRecords(RecordsMachine):
-    """Answers as a database does: entries are applied while a page is under way. Pages of rows are often short."""
+    """Actor records that answer slowly, as a database does: entries apply during a read, and pages may be short."""
 
     def __init__(self, random: Random) -> None:
         super().__init__()
@@ -116,7 +121,7 @@ class _SlowRecords(RecordsMachine):
 
 
 class _ProgramSimulation(ClusterSimulation):
-    """Programs are actions like the faults, so shrinking leaves out those that do not matter."""
+    """Runs random programs on a cluster. Programs are actions like faults, so shrinking drops needless programs."""
 
     _expected = ERRORS
 

@@ -19,9 +19,14 @@ from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
 
 
 class Saved:
-    """indexed: the fields with an index. moments: the states of the saved actors by key, after each change of them.
+    """Follows the committed log, and checks the saved collections and indexes against the model.
 
-    lacking: the keys of those that lack an index.
+    Args:
+        indexed: the fields that have an index.
+
+    Attributes:
+        moments: the states of all saved actors by key, once for each entry that changed a state.
+        lacking: the keys of the actors that lack an index.
     """
 
     def __init__(self, world: World, history: History, indexed: Sequence[Field]) -> None:
@@ -35,7 +40,7 @@ class Saved:
         self.lacking: set[str] = set()
 
     def apply(self, index: int, data: bytes) -> None:
-        """Take an entry that was committed."""
+        """Apply a committed log entry, and check the saved actors and indexes."""
         self._records.apply(index, data)
         before, states = self.moments[-1], dict(self.moments[-1])
         for key in KEYS:
@@ -74,7 +79,10 @@ class Saved:
         return model_of(state.numbers, self._history.edits)
 
     def _check_slugs(self, before: dict[str, Changes], states: dict[str, Changes]) -> None:
-        """A class without the index may take any slug, also later in the same entry."""
+        """Check that no actor has taken the unique slug of another actor.
+
+        A class without the index may take any slug, also later in the same entry.
+        """
         kept = {key for key, state in before.items() if key in states and states[key].slug == state.slug}
         checked = {key for key, state in states.items() if key not in kept and self._model(state).is_checked}
         for key in sorted(checked):

@@ -47,9 +47,13 @@ _SIZE = 16
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Step:
-    """One statement. body: the steps within it. key: the actor that it calls. id: its transaction's.
+    """One statement of a random program.
 
-    variant: the kind of its edit, look or query, whose key is `count`.
+    Attributes:
+        body: the steps within this step.
+        key: the key of the actor that the step calls.
+        id: the id of the step's transaction.
+        variant: the kind of edit, read or query. Its key is in `count`.
     """
 
     kind: str
@@ -76,13 +80,22 @@ def draw_weights(random: Random) -> dict[str, float]:
 
 
 def draw_program(random: Random, weights: Mapping[str, float], ids: tuple[str, ...]) -> Step:
-    """Return a program. ids: those that its transactions may have."""
+    """Return a random program.
+
+    Args:
+        ids: the ids that the program's transactions may have.
+    """
     return Step("sequence", _Drawing(random, weights).body(_Scope(ids), random.choice(("transact", "call", ""))))
 
 
 @dataclass(frozen=True, slots=True)
 class _Scope:
-    """Where a step is. ids: those that no enclosing transaction has. key: whose method it is in; empty: nobody's."""
+    """The place in a program for which a step is drawn.
+
+    Attributes:
+        ids: the transaction ids that no enclosing transaction uses.
+        key: the key of the actor whose method contains the step, or "" outside methods.
+    """
 
     ids: tuple[str, ...]
     key: str = ""
@@ -97,7 +110,11 @@ class _Drawing:
         self._left = random.randint(3, _SIZE)
 
     def body(self, scope: _Scope, first: str = "") -> tuple[Step, ...]:
-        """Return some steps. first: the kind of the first one; empty: any."""
+        """Return a random sequence of steps.
+
+        Args:
+            first: the kind of the first step, or "" for any kind.
+        """
         steps = [self._step(scope, first)]
         while self._left > 0 and self._random.random() < 0.45:
             steps.append(self._step(scope))
@@ -148,7 +165,7 @@ class _Drawing:
                 yield kind
 
     def _seconds(self) -> float:
-        """Return a time from less than a message's to that of a long transaction."""
+        """Return a random duration, from less than a message takes to as long as a long transaction takes."""
         return 0.0003 * math.pow(1000, self._random.random() ** 1.5)
 
     def _step(self, scope: _Scope, kind: str = "") -> Step:
@@ -186,7 +203,7 @@ class _Drawing:
         return Step("catch", (step,)) if is_caught else step
 
     def _forgotten(self, scope: _Scope) -> tuple[Step, ...]:
-        """Return a forgotten task's body. Many try to change the state several times, whatever the actor does then."""
+        """Return the body of a task that nobody awaits. Many bodies try several times to change the state."""
         if scope.key and self._random.random() < 0.4:
             pauses = [Step("sleep", seconds=self._seconds()) for _ in range(4)]
             return tuple(Step("catch", (pause, self._write(scope), self._look())) for pause in pauses)

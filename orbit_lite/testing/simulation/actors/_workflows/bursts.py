@@ -51,7 +51,7 @@ class Buyer:
 
 
 def run_bursts(seed: int, nodes: int | None = None, *, config: Any = None, plan: Any = None, **options: Any) -> Report:
-    """Run one seed, as `run_workflows` does."""
+    """Simulate bursts of workflow runs on one slow actor for one seed. Takes the arguments of `run_workflows`."""
     simulation = _BurstSimulation(seed, nodes or 3, plan or Plan(4 * full_plan(config).steps, 1), **options)
     with virtual_clock(simulation.world):
         return simulation.run()

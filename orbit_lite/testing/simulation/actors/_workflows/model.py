@@ -48,10 +48,14 @@ class _Function:
 
 
 class Model:
-    """runs: their saved rows, by id. cancelled: the ids of those that a caller has begun to cancel.
+    """Tracks what the simulated workflows do and save, and checks `WORKFLOW_RULES`.
 
-    signalled: by run, the Unix milliseconds when each of its signals was confirmed.
-    patience: the seconds for which a process must be silent before its steps begin again; inf: none can be.
+    Attributes:
+        runs: the saved row of each run, by id.
+        cancelled: the ids of the runs that a caller has begun to cancel.
+        signalled: for each run, when each of its signals was confirmed, in Unix milliseconds.
+        patience: the seconds for which a process must be silent before its steps begin again. It is infinite if no
+            process can be silent that long.
     """
 
     def __init__(self, world: World) -> None:
@@ -74,12 +78,12 @@ class Model:
     # ------------------------------------------------------------ what steps do
 
     def argument(self, name: str, number: int) -> None:
-        """Note that a step begins, with the result of an earlier one."""
+        """Check that the result `number`, with which the step `name` begins, was saved by an earlier step."""
         if str(number) not in self._results:
             self._world.fail("order", f"{name} begins with the result {number}, which is not saved")
 
     def effect(self, name: str, key: str, number: int) -> int:
-        """Note an attempt at an outside step, and return how many there were."""
+        """Record and check an attempt at a step with an outside effect. Return the step's attempts so far."""
         world = self._world
         world.note("step", f"{name} has its effect")
         self.argument(name, number)
@@ -127,7 +131,7 @@ class Model:
     # ------------------------------------------------------------ what the log saves
 
     def commit(self, changes: Sequence[Change]) -> None:
-        """Take the changes of one entry."""
+        """Record the changes of one committed log entry, and check the rules."""
         runs = [RunRow.read(row) for change in changes for _, row in _rows_in(change, RUNS)]
         self._ids.update((bytes.fromhex(run.uid), run.id) for run in runs)
         for change in changes:

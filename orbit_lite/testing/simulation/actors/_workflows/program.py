@@ -24,12 +24,12 @@ _TIMES = (0.0, 0.005, 0.05, 0.4, 1.5)
 #: Seconds of an outside step that outlasts a lease and a recovery, and the share of such steps.
 _LONG_STEP = 8.0
 _LONG_SHARE = 0.25
-#: Stands in the names of all steps within a race.
+#: The name of each step within a race contains this character.
 _RACE = "~"
 
 
 def draw_rounds(random: Random, name: str) -> list[Any]:
-    """Return the plans of a run, which starts over between them."""
+    """Return one or two random plans for a workflow run. The run calls `start_over` between them."""
     return [_draw(random, f"{name}.{number}", 2, has_signals=True) for number in range(random.choice((1, 1, 2)))]
 
 
@@ -68,7 +68,12 @@ class Refusal(Exception):
 
 @dataclass
 class Marks:
-    """steps: the names of those that have changed this actor. sent: how many signals each run has got."""
+    """The state of a `Worker`.
+
+    Attributes:
+        steps: the names of the steps that have changed this actor.
+        sent: how many signals were sent to each run.
+    """
 
     steps: list[str] = field(default_factory=list)
     sent: dict[str, int] = field(default_factory=dict)
@@ -85,7 +90,7 @@ async def _outside(model: Model, name: str, before: int, seconds: float, failure
 
 @actor("Worker", errors=[Refusal])
 class Worker:
-    """Runs plans."""
+    """The actor whose workflow interprets a random plan of steps."""
 
     state: Marks
     context: ActorContext
@@ -95,7 +100,7 @@ class Worker:
 
     @workflow
     async def work(self, name: str, rounds: list[Any], signals: list[int], is_endless: bool) -> list[int]:
-        """Return the signals that it has taken."""
+        """Run the plan `rounds[0]`, and start over with the rest. Return the signals that the run has taken."""
         is_cancelled = True
         try:
             await self._follow(rounds[0], 0, signals := list(signals))
@@ -156,7 +161,7 @@ class Worker:
         return winner
 
     async def mark(self, name: str, before: int) -> int:
-        """Note a step in the state."""
+        """Append a step's name to the state, and return a new number as the step's result."""
         self._model.argument(name, before)
         self.state.steps.append(name)
         return self._model.new_number()
@@ -171,7 +176,7 @@ class Worker:
         return max([await worker.mark(name, before) for worker in workers])
 
     async def send(self, run: str, value: int) -> None:
-        """Send a run its next signal, unless it has got it."""
+        """Send the signal `value` to a run, unless this signal was already sent."""
         if self.state.sent.get(run, 0) < value:
             self.state.sent[run] = value
             self.context.signal(SIGNAL, value, run=run)

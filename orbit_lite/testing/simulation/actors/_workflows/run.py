@@ -61,14 +61,19 @@ def run_workflows(
     plan: Plan | None = None,
     traced: bool = False,
 ) -> Report:
-    """Run one seed. nodes: None: 3. config: its `steps` count, the rest is for Raft."""
+    """Simulate random workflows on a cluster for one seed, and return the report.
+
+    Args:
+        nodes: the number of nodes. None takes 3.
+        config: only its `steps` are used. The other settings are for the Raft simulator.
+    """
     plan = plan or Plan(4 * full_plan(config).steps, 1)
     with virtual_clock((simulation := _WorkflowSimulation(seed, nodes or 3, plan, traced=traced)).world):
         return simulation.run()
 
 
 class _WorkflowSimulation(ClusterSimulation):
-    """Launches are actions like the faults, so shrinking leaves out those that do not matter."""
+    """Runs random workflows on a cluster. Launches are actions like faults, so shrinking drops needless runs."""
 
     _expected = (Refusal,)
 
