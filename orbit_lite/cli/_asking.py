@@ -1,4 +1,4 @@
-"""How a verb asks a node. The clients load only when the verb runs, so that its `--help` is quick."""
+"""Helpers with which a command calls a node. The gRPC clients load only when the command runs, so `--help` is quick."""
 
 from __future__ import annotations
 
@@ -28,7 +28,11 @@ _T = TypeVar("_T")
 
 
 def asks_node(verb: Callable[..., _T]) -> Callable[..., _T]:
-    """Add --endpoint, --cluster-file and --timeout as the argument `node`, and --json as `as_json`."""
+    """Decorate a command that calls a node.
+
+    The decorator adds --endpoint, --cluster-file and --timeout, and passes them to the command as its argument `node`.
+    It also adds --json, as `as_json`.
+    """
 
     @wraps(verb)
     def with_node(*, endpoint: str, timeout: float, **options: Any) -> _T:
@@ -38,27 +42,31 @@ def asks_node(verb: Callable[..., _T]) -> Callable[..., _T]:
 
 
 def remote(endpoint: str, timeout: float) -> Remote:
-    """Return the node that the options name."""
+    """Return a `Remote` that connects to the node at `endpoint`, with the command's credentials."""
     from orbit_lite.services._remote import Remote
 
     return Remote(endpoint, timeout, connected)
 
 
 def ask(node: Remote, question: Callable[[Clients], Awaitable[_T]], *, leader: bool = False) -> _T:
-    """Return the answer of a node, or of the leader of its cluster. Raises OrbitError."""
+    """Call `question` with a node's gRPC clients in a new event loop, and return its result. Raises OrbitError.
+
+    Args:
+        leader: ask the leader of the node's cluster instead.
+    """
     from orbit_lite._admin import clients
 
     return run((clients.ask_leader if leader else clients.ask)(node, question))
 
 
 def hosted_types(node: Remote) -> set[str]:
-    """Return the actor types of all members. Raises OrbitError."""
+    """Return the actor types that any member of the node's cluster hosts. Raises OrbitError."""
     views = ask(node, lambda its: its.admin.nodes())
     return {name for view in views for name in view.node.capabilities.addressable_types}
 
 
 def unknown_types(node: Remote, types: Collection[str]) -> list[str]:
-    """Return a sentence for each of these types that no member hosts. Raises OrbitError."""
+    """Return an error message for each of these actor types that no member hosts. Raises OrbitError."""
     from orbit_lite.config import suggestion
 
     known = hosted_types(node) if types else ()
@@ -66,7 +74,11 @@ def unknown_types(node: Remote, types: Collection[str]) -> list[str]:
 
 
 def names_actor(*further: str) -> Callable[[Callable[..., _T]], Callable[..., _T]]:
-    """Add TYPE, KEY and --key-kind as the argument `actor`. further: the arguments that follow KEY."""
+    """Return a decorator that adds TYPE, KEY and --key-kind to a command, and passes them as its argument `actor`.
+
+    Args:
+        further: the names of further positional arguments, which follow KEY.
+    """
 
     def decorate(verb: Callable[..., _T]) -> Callable[..., _T]:
         @wraps(verb)

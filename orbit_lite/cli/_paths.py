@@ -21,9 +21,12 @@ STANDARD = Path("-")
 
 
 class UserPath(click.Path):
-    """A path that may begin with `~`, which no shell expands in `--option=~/x` or in a file of variables.
+    """A click parameter type for paths that expands a leading `~`.
 
-    allow_dash: the verb knows `STANDARD`. No verb takes that for the name of a file.
+    No shell expands it in `--option=~/x` or in a file of variables.
+
+    Args:
+        allow_dash: accept "-" for stdin or stdout, as `STANDARD`. Otherwise "-" is refused; it never names a file.
     """
 
     def __init__(self, *, exists: bool = False, file_okay: bool = True, allow_dash: bool = False) -> None:
@@ -42,7 +45,7 @@ class UserPath(click.Path):
 
 
 class DataDir(UserPath):
-    """The folder of a stopped node. What the verb creates in it goes to the folder's owner."""
+    """A click parameter type for a stopped node's data folder. Files that the command creates there get its owner."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         from orbit_lite._files import keeping_owner
@@ -54,7 +57,7 @@ class DataDir(UserPath):
 
 
 def warn_of_data_dir() -> None:
-    """Say that a verb asks whichever node runs here, although the environment names a folder."""
+    """Warn if ORBIT_DATA_DIR is set, but the command ignores it and asks the running node at the default endpoint."""
     from orbit_lite.cli._telling import warn
 
     is_default = click.get_current_context().get_parameter_source("endpoint") is click.core.ParameterSource.DEFAULT
@@ -72,13 +75,16 @@ def is_stdout(file: Path) -> bool:
 
 
 def is_stream(file: Path) -> bool:
-    """Return whether a path can be read or written only once, from start to end."""
+    """Return whether a path is a standard stream, a pipe or a device, which cannot be read or written twice."""
     return is_stdout(file) or (os.path.exists(file) and not (file.is_file() or file.is_dir()))
 
 
 @contextmanager
 def writing(file: Path) -> Iterator[IO[bytes]]:
-    """Open stdout, or a file that appears when it is whole. With stdout, the verb prints to stderr from then on."""
+    """Open a command's binary output: stdout, or a file that appears only once it is complete.
+
+    If the output is stdout, everything that the command prints from then on goes to stderr.
+    """
     from orbit_lite._files import as_io_error, replacing
 
     with as_io_error(f"cannot write {file}"):
@@ -93,7 +99,10 @@ def writing(file: Path) -> Iterator[IO[bytes]]:
 
 
 def opened(file: Path) -> IO[bytes]:
-    """Open stdin or a file, without a buffer, whose lock a thread that waits for a silent pipe would keep."""
+    """Open stdin or a file for unbuffered binary reading.
+
+    With a buffer, a thread that waits for a silent pipe would keep the buffer's lock.
+    """
     if file == STANDARD and is_terminal(sys.stdin):
         raise ParseError("stdin is a terminal: name a file, or pipe one in")
     try:
@@ -103,7 +112,7 @@ def opened(file: Path) -> IO[bytes]:
 
 
 def text_in(file: Path) -> str:
-    """Return the text of stdin or a file, as any editor saves it. Raises ConfigurationError, IoError."""
+    """Return the text of stdin or a file, in UTF-8 or the encoding of its BOM. Raises ConfigurationError, IoError."""
     from orbit_lite._files import as_io_error
 
     with as_io_error(file), opened(file) as source:
@@ -115,7 +124,7 @@ def text_in(file: Path) -> str:
 
 @contextmanager
 def seekable(file: Path) -> Iterator[Path]:
-    """Yield the path itself; for a stream, a temporary file with its content."""
+    """Yield the path of a seekable file with this input: the path itself, or a temporary copy of a stream."""
     if not is_stream(file):
         yield file
         return
@@ -129,7 +138,10 @@ def seekable(file: Path) -> Iterator[Path]:
 
 @contextmanager
 def piped(file: Path) -> Iterator[tuple[IO[bytes], Path]]:
-    """Open a stream. Yield it, and the path for a temporary file, which errors call by the stream's name."""
+    """Open a stream, and yield it with a path for a temporary file.
+
+    If the block raises an OrbitError that mentions that path, the message gets the stream's name instead.
+    """
     import tempfile
 
     from orbit_lite._files import as_io_error

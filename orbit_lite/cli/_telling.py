@@ -1,6 +1,6 @@
-"""What many verbs say in the same way: results, warnings, questions, progress, and what a listing leaves out.
+"""Output that many commands share: results, warnings, questions, progress, and notes on truncated listings.
 
-No listing is cut silently: a verb asks for one item more than it shows, and says if that one came.
+No listing is truncated silently: a command asks for one item more than it shows, and prints a note if that item came.
 """
 
 from __future__ import annotations
@@ -25,22 +25,22 @@ _ON_TERMINAL, _IN_LOG = 0.25, 5.0
 
 
 def shown_of(limit: int | None) -> int:
-    """Return how many items to show for a --limit."""
+    """Return how many items a listing shows, given the value of --limit: 100 by default, and at most 9,999."""
     return min(limit or _USUAL, _MOST)
 
 
 def tell_more(shown: int, *, as_json: bool) -> None:
-    """Say that a node has more items than these."""
+    """Print a note that more items exist than the `shown` items of a listing."""
     tell_cut("more follow" + (": raise --limit" if shown < _MOST else ", but a node lists no more"), as_json=as_json)
 
 
 def tell_cut(note: str, *, as_json: bool) -> None:
-    """Say what a listing leaves out. Beside JSON, that goes to stderr."""
+    """Print a note about the items that a listing leaves out. With --json, the note goes to stderr."""
     print(f"… {note}", file=sys.stderr if as_json else sys.stdout)
 
 
 def print_result(document: object, text: str, *, as_json: bool) -> None:
-    """Print a result: the document for programs, or the text for people."""
+    """Print a command's result: `document` as JSON if `as_json` is true, else `text`."""
     print(json_text(document) if as_json else text)
 
 
@@ -51,17 +51,17 @@ def warn(*warnings: str) -> None:
 
 
 def confirm(question: str) -> bool:
-    """Return whether a person at a terminal says yes."""
+    """Ask a yes-or-no question on the terminal, and return the answer. Return False if stdin is not a terminal."""
     return is_terminal(sys.stdin) and click.confirm(question, err=True)
 
 
 def counted(number: int, one: str) -> str:
-    """Return a number with its noun."""
+    """Return a number with the singular noun `one` or its plural, such as "1 actor" or "1,200 actors"."""
     return f"{number:,} {one}{'' if number == 1 else 's'}"
 
 
 def actor_document(actor: AddressableReference) -> dict[str, Json]:
-    """Return the name of an actor as JSON."""
+    """Return an actor's type, key and kind of key as a JSON object."""
     return {"type": actor.addressable_type, "key": actor.key.value, "key_kind": actor.key.kind.name.lower()}
 
 
@@ -75,7 +75,12 @@ class Meter:
         self._width = 0
 
     def __call__(self, doing: str, done: int = 0, total: int = 0) -> None:
-        """Report bytes. total: 0 if unknown."""
+        """Show the current activity with its progress, unless the last report was too recent.
+
+        Args:
+            done: the bytes that are done. 0 shows no amount.
+            total: the bytes in all, or 0 if that is unknown.
+        """
         if (now := monotonic()) < self._next:
             return
         self._next = now + self._interval
@@ -97,6 +102,6 @@ class Meter:
         self.clear()
 
     def clear(self) -> None:
-        """Take the report off the terminal."""
+        """Erase the progress line from the terminal."""
         if self._width:
             self._show("")

@@ -1,4 +1,4 @@
-"""The program: its verbs, and how it reports failures.
+"""The program: its commands, and how it reports failures.
 
 Exit status: 0 success, 1 failure, 2 wrong usage, 130 interrupted. `health` uses grpc_health_probe's instead. An
 expected failure prints one line on stderr (`error: … (ORB-1101)`), or one for each mistake that protoc finds, and a
@@ -25,8 +25,8 @@ from orbit_lite.errors import OrbitError
 __all__ = ["cli", "main"]
 
 
-#: Each verb: its module in this package, and what `--help` says about it. So `--help` loads no verb, and each verb
-#: loads only what it needs itself.
+#: Each command: its module in this package, and what `--help` says about it. So `--help` loads no command, and
+#: each command loads only what it needs itself.
 _VERBS = {
     "actors": ("_data.actors", "Inspect and repair actors."),
     "backup": ("_backup.taking", "Write a backup of a cluster, or verify one."),
@@ -61,7 +61,7 @@ _VERBS = {
 
 
 class _Verbs(Mapping[str, click.Command]):
-    """The verbs by name, each loaded when it is asked for."""
+    """A mapping from names to the program's commands, which imports a command's module only when it is looked up."""
 
     def __getitem__(self, name: str) -> click.Command:
         module, _ = _VERBS[name]
@@ -77,7 +77,7 @@ class _Verbs(Mapping[str, click.Command]):
 
 class _Program(click.Group):
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the list of verbs, without loading them."""
+        """Write the list of commands, without loading them."""
         with formatter.section("Commands"):
             formatter.write_dl([(name, text) for name, (_, text) in _VERBS.items()])
 
@@ -107,12 +107,21 @@ _SILENCE = logging.NullHandler()
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the program and return the exit status. arguments: without the program's name; None = the process's own."""
+    """Run the program, and return the exit status.
+
+    Args:
+        arguments: the command line without the program's name. None uses `sys.argv`.
+    """
     return _run(arguments)
 
 
 def _run(arguments: Sequence[str] | None, project: object = None) -> int:
-    """See `main`. project: the `Project` of a command that embeds `serve`."""
+    """Run the program, print any expected failure, and return the exit status.
+
+    Args:
+        arguments: the command line without the program's name. None uses `sys.argv`.
+        project: the `Project` of a command that embeds `serve`.
+    """
     logging.getLogger("orbit_lite").addHandler(_SILENCE)
     args = list(sys.argv[1:] if arguments is None else arguments)
     for stream in (sys.stdout, sys.stderr):

@@ -1,4 +1,4 @@
-"""Options that several verbs share, and functions that run asynchronous work."""
+"""Options that several commands share, and functions that run asynchronous work."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _KINDS = ("string", "int32", "int64", "none")
 
 
 class Duration(_ParamType):
-    """A duration as settings take it, in seconds. More than 0, at most a day."""
+    """A click parameter type that converts a duration such as 250ms to seconds. It must be over 0, up to a day."""
 
     name = "duration"
 
@@ -66,12 +66,12 @@ class Duration(_ParamType):
 
 
 def json_option(function: _Function) -> _Function:
-    """Add --json, as the argument `as_json`."""
+    """Decorate a command with the flag --json, which it gets as the argument `as_json`."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON, also for errors.")(function)
 
 
 def timeout_option(function: _Function, *, default: float = DEFAULT_TIMEOUT) -> _Function:
-    """Add --timeout, in seconds."""
+    """Decorate a command with the option --timeout, which it gets in seconds."""
     return click.option(
         "--timeout",
         type=Duration(),
@@ -83,7 +83,7 @@ def timeout_option(function: _Function, *, default: float = DEFAULT_TIMEOUT) -> 
 
 
 def key_kind_option(function: _Function) -> _Function:
-    """Add --key-kind, for `actor_of`."""
+    """Decorate a command with the option --key-kind, which tells `actor_of` how to parse an actor's key."""
     option = click.option(
         "--key-kind", type=click.Choice(_KINDS), default="string", show_default=True, help="Type of KEY."
     )
@@ -102,12 +102,12 @@ def actor_of(actor_type: str, key: str, key_kind: str) -> AddressableReference:
 
 
 class WholeNumber(click.IntRange):
-    """click.IntRange with a better name: click's own calls `x` "not a valid integer range"."""
+    """A `click.IntRange` with a clearer error message. click's would call `x` "not a valid integer range"."""
 
     name = "whole number"
 
     def get_metavar(self, *_args: object, **_kwargs: object) -> str:
-        """Return one word for `--help`, where the name would read as two arguments."""
+        """Return "N" as the placeholder in `--help`, where "whole number" would look like two arguments."""
         return "N"
 
 
@@ -151,10 +151,14 @@ def ended_by_sigterm() -> Iterator[None]:
 
 @asynccontextmanager
 async def connected(endpoint: str, timeout: float) -> AsyncIterator[Channel]:
-    """Connect to the node that `place_of` finds, and yield the channel.
+    """Connect to the node at `endpoint` with the credentials that `place_of` finds, and yield the channel.
 
-    timeout: seconds to connect, and for calls that set no timeout.
-    Raises ParseError for an invalid endpoint, ConnectError and TimeoutError if no server answers.
+    Args:
+        timeout: the seconds for connecting, and for calls that set no timeout.
+
+    Raises:
+        ParseError: the endpoint is invalid.
+        ConnectError, TimeoutError: no server answers.
     """
     from orbit_lite.rpc import Channel, TransportConfig
 

@@ -1,4 +1,4 @@
-"""Print the output of verbs on stdout: tables and lines for people, JSON for programs.
+"""Print the output of commands on stdout: tables and lines for people, JSON for programs.
 
 Only terminals get styles, and not if NO_COLOR is set (no-color.org). In a pipe, lines are as long as their content,
 without trailing spaces. `errors.quote` keeps a peer's text on one line, and `Escaping` keeps the control characters
@@ -33,7 +33,7 @@ __all__ = [
     "unescaped",
 ]
 
-#: A heading. A leading ">" marks a column of numbers, which is aligned to the right.
+#: A heading. A leading ">" indicates a column of numbers, which is aligned to the right.
 Column = str
 
 _PIPE_WIDTH = 1_000_000
@@ -41,12 +41,12 @@ _UNUSUAL = re.compile(r"[^\w\n\t -~]")
 
 
 def escaped(text: str) -> str:
-    """Return text with JSON's escapes for control characters other than LF and tab. So JSON keeps its meaning."""
+    """Replace control characters other than LF and tab by JSON's escapes. JSON text thus keeps its meaning."""
     return _UNUSUAL.sub(lambda found: found[0] if quote(found[0]) == found[0] else f"\\u{ord(found[0]):04x}", text)
 
 
 class Escaping:
-    """Takes the place of stdout or stderr, and writes all text `escaped`."""
+    """A wrapper for stdout or stderr that escapes control characters, so that no text can drive the terminal."""
 
     def __init__(self, stream: TextIO) -> None:
         self.stream = stream
@@ -61,7 +61,7 @@ class Escaping:
 
 
 def unescaped(stream: TextIO) -> TextIO:
-    """Return the stream behind stdout or stderr, for our own styles and cursor movements."""
+    """Return the stream inside an `Escaping` wrapper, for writing the program's own styles and cursor movements."""
     return getattr(stream, "stream", stream)
 
 
@@ -87,13 +87,13 @@ def console(*, stderr: bool = False) -> Console:
 
 
 def json_text(value: object, *, indent: int | None = 2) -> str:
-    """Return JSON that stdout can encode."""
+    """Return a value as JSON text. Non-ASCII characters are escaped unless stdout's encoding is a UTF."""
     encoding = (sys.stdout.encoding or "ascii").lower().replace("-", "")
     return json.dumps(value, ensure_ascii=not encoding.startswith("utf"), indent=indent)
 
 
 def print_json(value: object, *, indent: int | None = 2) -> None:
-    """Print one JSON document. indent: None prints it on one line."""
+    """Print a value as one JSON document. With `indent=None`, print it on one line."""
     print(json_text(value, indent=indent))
 
 

@@ -1,8 +1,8 @@
-"""Which node a verb asks, and with which credentials.
+"""Decides which node a command calls, and with which credentials.
 
-Every verb that asks a node has --endpoint and --cluster-file. Without them, it asks the node of this machine: the one
-at port 50051, or else the one that founded or joined a cluster last. The credentials of such a cluster are found by the
-node's address.
+Every command that calls a node has --endpoint and --cluster-file. Without them, it calls this machine's node: the node
+at port 50051, or else the node that founded or joined a cluster last. The credentials of such a cluster are found by
+the node's address.
 """
 
 from __future__ import annotations
@@ -29,13 +29,17 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 
 #: The key of --cluster-file's value in click's context.
 _KEY = "orbit_lite.cluster_file"
-#: The key of the first place that the verb asked.
+#: The key of the first place that the command asked.
 _FIRST = "orbit_lite.first_place"
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A node to ask. file: the cluster file with the credentials for it, if it needs any."""
+    """The address of a node that a command calls, with its credentials.
+
+    Attributes:
+        file: the cluster file with the credentials for the node, or None if it needs none.
+    """
 
     url: str
     file: Path | None = None
@@ -76,7 +80,7 @@ def endpoint_option(function: _Function) -> _Function:
 
 
 def _one_node(_: click.Context, __: click.Parameter, value: str) -> str:
-    """Return the first node that listens, if the value names several, as ORBIT_ENDPOINT may for clients."""
+    """Reduce --endpoint to one URL. If it lists several, as ORBIT_ENDPOINT may, choose the first that listens."""
     urls = endpoints_in(value)
     if len(urls) < 2:
         return urls[0] if urls else ""
@@ -110,7 +114,10 @@ def names_node() -> bool:
 
 
 def probed(endpoint: str) -> str:
-    """Return where to send a health probe. A node of this machine gets it without TLS, which is much faster to load."""
+    """Return the endpoint for a quick health probe.
+
+    Without --endpoint, that is this machine's node without TLS, because loading TLS would take much longer.
+    """
     if click.get_current_context().get_parameter_source("endpoint") is not click.core.ParameterSource.DEFAULT:
         return endpoint
     from orbit_lite.security.bookmarks import local_node
@@ -119,12 +126,19 @@ def probed(endpoint: str) -> str:
 
 
 def place_of(endpoint: str) -> Place:
-    """Return the node that a verb asks. endpoint: the value of the option. Raises ParseError, ConfigurationError."""
+    """Return the address and credentials of the node that the current command calls.
+
+    Args:
+        endpoint: the value of --endpoint, or the address of a further member.
+
+    Raises:
+        ParseError, ConfigurationError: the endpoint or the cluster file is invalid.
+    """
     context = click.get_current_context(silent=True)
     place = _find_place(endpoint, context)
     if context is None:
         return place
-    # A verb may go on to other members, which no file on this machine lists yet.
+    # A command may go on to other members, which no file on this machine lists yet.
     first = context.meta.setdefault(_FIRST, place)
     return Place(place.url, place.file or first.file)
 
@@ -135,7 +149,7 @@ def _find_place(endpoint: str, context: click.Context | None) -> Place:
 
     given = None if context is None else context.meta.get(_KEY)
     is_default = (
-        endpoint == DEFAULT_ENDPOINT  # else the verb asks further members
+        endpoint == DEFAULT_ENDPOINT  # else the command asks further members
         and context is not None
         and context.get_parameter_source("endpoint") is click.core.ParameterSource.DEFAULT
     )

@@ -68,7 +68,7 @@ KEY_HINT = "a key that is no text needs --key-kind"
 
 
 def _hint(error: OrbitError) -> str:
-    """Return what the user can do about an error, or ""."""
+    """Return a hint that tells the user how to fix an error, or "" if there is none."""
     if isinstance(error, ConnectError) and _is_tls(error):
         return "TLS failed: give a current file of this cluster with --cluster-file, or use http:// if it has no TLS"
     if getattr(error, "leader", error) is None:
@@ -113,7 +113,13 @@ def _is_tls(error: BaseException | None) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """A failure to show. code and orb_code are empty for wrong usage."""
+    """A command's failure as the user sees it: a message, a hint, and the exit status.
+
+    Attributes:
+        orb_code: the error's code, such as ORB-1101. It is empty for wrong usage.
+        code: the name of the gRPC status. It is empty for wrong usage.
+        executed: whether the failed call has run, as a value of `Executed`.
+    """
 
     message: str
     hint: str = ""
@@ -124,7 +130,11 @@ class Problem:
 
     @classmethod
     def of(cls, error: OrbitError, *, hint: str | None = None) -> Problem:
-        """Return the problem for an error of the library. hint: replaces the hint for this kind of error."""
+        """Return the problem for an error of the library.
+
+        Args:
+            hint: replaces the usual hint for this kind of error.
+        """
         message = str(error)
         if error.code is Status.UNIMPLEMENTED and (error.method or "").startswith(_RAFT_METHODS):
             message = f"the node takes no part in consensus (peer {error.peer})"
@@ -170,7 +180,7 @@ class Problem:
 
 
 def show_verbs(context: click.Context) -> None:
-    """If no verb was given, print the group's help and exit with the status for wrong usage."""
+    """If no command was given, print the group's help and exit with the status for wrong usage."""
     if context.invoked_subcommand is None:
         print(context.get_help(), file=sys.stderr)
         context.exit(USED_WRONGLY)

@@ -69,7 +69,7 @@ _STATUS_TIMEOUT = 0.5
 class Runs(lite.RunsBase):
     """Implements the gRPC service `orbit.lite.Runs`, which lists, starts and repairs the cluster's workflow runs.
 
-    Except for `start_run`, the service admits only callers who may see the state of actors.
+    Except for `start_run` and `count_paused_runs`, the service admits only callers who may see the state of actors.
 
     Args:
         allow: checks whether the current caller may call a method. None allows all calls.

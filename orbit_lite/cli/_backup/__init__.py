@@ -1,1 +1,1 @@
-"""The verbs that take, verify and restore backups, and those for the store of a stopped node."""
+"""The commands that take, verify and restore backups, and those for the store of a stopped node."""

@@ -1,4 +1,4 @@
-"""The verbs `restore` and `resume`."""
+"""The commands `restore` and `resume`."""
 
 from __future__ import annotations
 
@@ -106,7 +106,12 @@ def restore_node(
     as_json: bool,
     **said: Any,
 ) -> None:
-    """Create a data directory from a backup, and print the result. said: the node's settings. Raises OrbitError."""
+    """Create a node's data directory from a backup, and print the result. Raises OrbitError.
+
+    Args:
+        until: the point in time to restore, if `file` is the folder of `backup --follow`.
+        said: the node's settings from the command line, such as `data_dir` and `node_id`.
+    """
     from orbit_lite._backup.file import time_of
     from orbit_lite._backup.moments import Moment, open_moment
     from orbit_lite._backup.restore import Destination, open_pipe, restore
@@ -188,7 +193,7 @@ def restore_node(
 
 
 def print_next(beginning: Beginning, data_dir: Path, node_id: NodeId) -> None:
-    """Print how to start the new cluster, and its warnings."""
+    """Print the command that starts the restored or recovered cluster, and any warnings."""
     configuration = beginning.configuration
     name = Identity.of_node(configuration.cluster_id, node_id).name
     words = ["orbit-lite", "serve", "--node-id", name, "--data-dir", str(data_dir)]

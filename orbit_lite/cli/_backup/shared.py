@@ -1,4 +1,4 @@
-"""The options and words that the verbs for backups and stores have in common."""
+"""Options and formatting helpers that the commands for backups and stores share."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ paused_option = click.option(
 
 
 def key_options(function: _Function) -> _Function:
-    """Add the options that say which keys to restore."""
+    """Decorate a command with the options that say where the keys of the cluster's CA come from in a restore."""
     keys = "Take the keys, and any newer revocations, from this key file, backup or stopped voter's folder."
     for option in (
         click.option("--without-keys", is_flag=True, help="Use no keys. The node makes a new CA."),
@@ -48,7 +48,11 @@ def key_options(function: _Function) -> _Function:
 def key_sources(
     keys: Path | None = None, passphrase_file: Path | None = None, *, without_keys: bool = False, may_ask: bool = False
 ) -> KeySources:
-    """Return what the `key_options` say. may_ask: for the passphrase, at a terminal."""
+    """Bundle the values of `key_options` into a `KeySources`, which reads the passphrase only when it is needed.
+
+    Args:
+        may_ask: without `passphrase_file`, prompt for the passphrase if stdin is a terminal.
+    """
     from orbit_lite._backup.keys import KeySources, NoPassphrase
 
     @cache  # a pipe gives it once
@@ -63,7 +67,7 @@ def key_sources(
 
 
 def read_passphrase(file: Path) -> str:
-    """Return the first line of a file. Raises ConfigurationError, IoError."""
+    """Return the passphrase in the first line of a file. Raises ConfigurationError if it is empty, or IoError."""
     passphrase = trim(text_in(file).partition("\n")[0])
     if not passphrase:
         raise ConfigurationError(f"{file}: its first line must be the passphrase, and is empty")
@@ -81,12 +85,12 @@ def span(indices: range) -> Json:
 
 
 def names(members: Iterable[Member]) -> str:
-    """Return members as text."""
+    """Return the members' node ids with commas between them, or "none"."""
     return ", ".join(str(member.node_id) for member in members) or "none"
 
 
 def members_document(configuration: Configuration | None) -> Json:
-    """Return members as JSON."""
+    """Return the members of a Raft configuration as a JSON list, with each member's id, address and right to vote."""
     members = () if configuration is None else configuration.members
     return [
         {"node": str(member.node_id), "address": member.address or None, "voter": member.voter} for member in members

@@ -1,4 +1,4 @@
-"""The verbs of `raft` for the store of a node that is not running: inspect it, copy it, start a new cluster from it."""
+"""The `raft` commands for the store of a stopped node: inspect it, copy it, or start a new cluster from it."""
 
 from __future__ import annotations
 
@@ -120,7 +120,11 @@ def _print(report: StoreReport, folder: Path) -> None:
 
 
 def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> int:
-    """Write a backup of a store that no node has open. everything: include entries that may be uncommitted."""
+    """Write a backup of a stopped node's store, and return the exit status.
+
+    Args:
+        everything: include log entries that may be uncommitted.
+    """
     return take(data_dir, file, replace=True, everything=everything, as_json=as_json)
 
 

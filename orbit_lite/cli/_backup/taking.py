@@ -1,4 +1,4 @@
-"""The verb `backup`: take one, follow a cluster, or verify either."""
+"""The command `backup`: it takes a backup, follows a cluster's changes into a folder, or verifies either."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 DEFAULT_KEEP = "7d"
-#: Seconds. A base is taken twice in that time, which must not keep the cluster busy.
+#: The shortest --keep, in seconds. A full backup is taken twice in that time, which must not keep the cluster busy.
 _LEAST_KEEP = 10.0
 _NO_LOG = "with --state, back up the database; without that and without --data-dir, the state is only in memory"
 _NO_KEYS = (
@@ -113,7 +113,13 @@ def backup(
 def take(
     source: Remote | Path, file: Path, place: KeyPlace | None = None, *, replace: bool, everything: bool, as_json: bool
 ) -> int:
-    """Write a backup of a running node, or of the data_dir of a stopped one, and print what it holds."""
+    """Write a backup, print a summary of it, and return the exit status.
+
+    Args:
+        source: a running node, or the data directory of a stopped node.
+        place: where the keys of the cluster's CA go. None leaves them out.
+        everything: for a stopped node, include log entries that may be uncommitted.
+    """
     from orbit_lite._backup.take import KeyPlace, backup_file, copy_store, download
 
     place = place or KeyPlace()
@@ -142,7 +148,7 @@ def take(
 
 @ended_by_sigterm()
 def verify_backup(file: Path, sources: KeySources, *, as_json: bool) -> None:
-    """Check a backup file, and print what it holds."""
+    """Check that a backup file is intact, and print a summary of it."""
     from orbit_lite._backup.verify import verify_file, verify_pipe
 
     with Meter(as_json=as_json) as meter:
@@ -163,7 +169,13 @@ def _print_checked(checked: Checked, file: Path, *, as_json: bool) -> None:
 def print_backup(
     report: BackupReport, file: Path, *, left_out: range = range(0), keys: str = "", size: int = 0, as_json: bool
 ) -> None:
-    """Print the contents of a backup. left_out: entries that only the store has. keys: where they are, if anywhere."""
+    """Print a summary of a backup.
+
+    Args:
+        left_out: the indices of the log entries that the store has, but the backup lacks.
+        keys: says where the CA's keys are. It is empty if there are none.
+        size: the backup's size in bytes. With 0, the size of `file` is used.
+    """
     from orbit_lite._backup.file import IN_DATABASE, time_of
 
     snapshot, configuration, size = report.snapshot, report.configuration, size or file.stat().st_size
@@ -210,7 +222,10 @@ def print_backup(
 
 
 def _verify_archive(folder: Path, sources: KeySources, *, as_json: bool) -> None:
-    """Check every byte of an archive, and its newest keys, and print its moments. Raises StoreCorrupt for damage."""
+    """Check the folder of `backup --follow` and its newest keys, and print the periods that can be restored from it.
+
+    Raises StoreCorrupt if it is damaged, or nothing can be restored from it yet.
+    """
     from orbit_lite._backup.until import Until
     from orbit_lite._backup.verify import verify_archive
     from orbit_lite.raft import StoreCorrupt
@@ -232,7 +247,7 @@ def _verify_archive(folder: Path, sources: KeySources, *, as_json: bool) -> None
 
 
 async def _follow(folder: Path, place: KeyPlace, keep: str, node: Remote, *, as_json: bool) -> None:
-    """Follow a cluster until SIGTERM or Ctrl-C. Raises OrbitError."""
+    """Copy each committed change of a cluster into a backup folder, until SIGTERM or Ctrl-C. Raises OrbitError."""
     import asyncio
 
     from orbit_lite._backup.follower import Follower

@@ -1,1 +1,1 @@
-"""The verbs that show and change a cluster: its members, consensus and certificates."""
+"""The commands that show and change a cluster: its members, consensus and certificates."""

@@ -1,4 +1,4 @@
-"""The verbs `invite` and `cert …`: admit machines to a cluster, and manage its certificates."""
+"""The commands `invite` and `cert …`: admit machines to a cluster, and manage its certificates."""
 
 from __future__ import annotations
 
@@ -30,7 +30,13 @@ _ROLES = click.Choice(["voter", "node", "client", "operator"])
 
 
 def join_command(place: str, *, cluster_id: str = "default", is_node: bool = True, bind: str | None = "ADDRESS") -> str:
-    """Return the command that joins a cluster. place: `TOKEN@HOST:PORT`. bind: None = on the same machine."""
+    """Return the shell command with which a node or a client joins a cluster.
+
+    Args:
+        place: where to join, as `TOKEN@HOST:PORT`.
+        is_node: False for a client or an operator.
+        bind: the value for --bind. None leaves that option out, for a node on the same machine.
+    """
     if not is_node:
         return f"orbit-lite cert join {shell_word(place)}"
     cluster = "" if cluster_id == "default" else f" --cluster-id {shell_word(cluster_id)}"

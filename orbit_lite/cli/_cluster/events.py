@@ -1,4 +1,4 @@
-"""The verbs `dump` and `timeline`: what nodes remember of the last minutes or days."""
+"""The commands `dump` and `timeline`, which show the recent events that nodes keep in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verbs `status` and `nodes`, which ask a node about itself and its cluster, and `drain`."""
+"""The commands `status` and `nodes`, which ask a node about itself and its cluster, and `drain`."""
 
 from __future__ import annotations
 
@@ -73,7 +73,10 @@ def _status_document(report: NodeReport) -> Json:
 
 
 def _rows(samples: Iterable[Sample], family: str, label: str) -> dict[str, dict[str, float]]:
-    """Return the samples whose names begin with `family`, by the value of a label and the rest of their names."""
+    """Arrange the metric samples whose names begin with `family` as a table.
+
+    Each value of `label` is a row. A row maps the rest of each sample's name to the sample's value.
+    """
     rows: dict[str, dict[str, float]] = {}
     for sample in samples:
         if sample.name.startswith(family) and isinstance(sample.value, float):
@@ -96,7 +99,7 @@ def _shed(report: NodeReport) -> int:
 
 
 def _breakers(report: NodeReport) -> Iterator[tuple[str, str]]:
-    """Yield the endpoints whose breakers are not closed, with their states."""
+    """Yield each endpoint whose circuit breaker is not closed, with the breaker's state."""
     names = {1.0: "open", 2.0: "half open", 3.0: "recovering"}
     for endpoint, row in _rows(report.samples, "orbit_breaker_", "endpoint").items():
         if state := names.get(row.get("state", 0.0)):
@@ -104,7 +107,7 @@ def _breakers(report: NodeReport) -> Iterator[tuple[str, str]]:
 
 
 def _shards(report: NodeReport) -> list[dict[str, int | float]]:
-    """Return the figures of each shard; none for a node with one."""
+    """Return the statistics of each shard, or an empty list if the node has only one shard."""
     return [
         {
             "shard": int(shard),
@@ -118,7 +121,7 @@ def _shards(report: NodeReport) -> list[dict[str, int | float]]:
 
 
 def _calls(report: NodeReport) -> list[tuple[str, int, int, dict[str, float]]]:
-    """Return method, calls, errors and latencies in milliseconds: first gRPC's methods, then those of actors."""
+    """Return each method's name, calls, errors and latencies in milliseconds. gRPC methods precede actor methods."""
     quantiles = "p50", "p90", "p99", "max"
     return [
         (one.method, one.calls, one.errors, {name: round(getattr(one, name) * 1000, 3) for name in quantiles})
@@ -164,7 +167,11 @@ def _print_status(report: NodeReport) -> None:
 
 
 class _Transfer(NamedTuple):
-    """A copy that the node sends or receives. size_bytes: None if it is unknown."""
+    """The progress of a bulk copy of data that the node is sending or receiving.
+
+    Attributes:
+        size_bytes: the total size, or None if it is unknown.
+    """
 
     direction: str
     subject: str
@@ -176,7 +183,7 @@ class _Transfer(NamedTuple):
 
 
 def _transfers(samples: Sequence[Sample]) -> Iterator[_Transfer]:
-    """Yield the transfers that are under way."""
+    """Yield the bulk copies that the node is sending or receiving, according to its metric samples."""
     labels = {sample.labels["transfer"]: sample.labels for sample in samples if "transfer" in sample.labels}
     for number, row in _rows(samples, "orbit_transfer_", "transfer").items():
         size = int(row.get("size_bytes", 0)) or None
@@ -184,7 +191,7 @@ def _transfers(samples: Sequence[Sample]) -> Iterator[_Transfer]:
 
 
 def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
-    """Yield the row about the directory, if it is in etcd or PostgreSQL."""
+    """Yield the label and text of `status`'s line about the directory, if that is in etcd or PostgreSQL."""
     family = "orbit_directory_"
     counts = {
         sample.labels.get("state", sample.name.removeprefix(family)): f"{sample.value:,.0f}"
@@ -199,7 +206,7 @@ def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
 
 
 def _certificate(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
-    """Yield the row about the node's certificate, if it has one."""
+    """Yield the label and text of `status`'s line about the node's certificate, if it has one."""
     for sample in samples:
         if sample.name == "orbit_tls_cert_expiry_seconds" and isinstance(sample.value, float):
             yield "certificate", f"valid for {duration(sample.value)}" if sample.value > 0 else "EXPIRED"

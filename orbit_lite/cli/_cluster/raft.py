@@ -1,4 +1,4 @@
-"""The verbs `raft …`: show a cluster's consensus, and change its members."""
+"""The commands `raft …`: show a cluster's consensus, and change its members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verb `rebalance`."""
+"""The command `rebalance`, which moves actors to nodes that have joined."""
 
 from __future__ import annotations
 

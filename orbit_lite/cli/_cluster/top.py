@@ -1,4 +1,4 @@
-"""The verb `top`: the admin page in a terminal."""
+"""The command `top`: the admin page in a terminal."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ async def looks(endpoint: str, timeout: float) -> AsyncGenerator[dict[str, Any],
 
 
 def _picture(state: dict[str, Any]) -> Group:
-    """Return what the terminal shows. All names are plain text: none of them can change colours."""
+    """Render the cluster's state for the terminal. Names are rendered as plain text, so they cannot inject styles."""
     from rich.console import Group
     from rich.text import Text
 
@@ -120,7 +120,7 @@ def _charts(load: dict[str, list[float | None]]) -> list[Text]:
 
 
 def bars(values: Sequence[float | None]) -> str:
-    """Return a chart in one line, as high as its largest value."""
+    """Return a bar chart as one line of block characters, scaled so that the largest value has the full height."""
     most = max((value for value in values if value), default=1)
     return "".join(_BARS[-(-int(value * 1000) * 8 // int(most * 1000)) if value else 0] for value in values)
 

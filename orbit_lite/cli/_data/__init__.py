@@ -1,1 +1,1 @@
-"""The verbs for actors, their saved data, their transactions and their workflows."""
+"""The commands for actors, their saved data, their transactions and their workflows."""

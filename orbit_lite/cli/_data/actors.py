@@ -1,4 +1,4 @@
-"""The verbs `actors …`: find actors, see what one does and keeps, and change the calls that it has scheduled."""
+"""The commands `actors …`: find actors, see what one does and keeps, and change the calls that it has scheduled."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _PAGE = 500
 
 
 class _Actors(click.Group):
-    """Its verb `list` may be left out."""
+    """The command group `actors`, which runs `list` if no subcommand is given."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if not args or (args[0].startswith("-") and args[0] not in ctx.help_option_names):
@@ -100,7 +100,7 @@ def list_(
 async def _saved(
     its: Clients, actor_type: str, prefix: str, limit: int | None
 ) -> tuple[Sequence[AddressableReference], str]:
-    """Return saved actors, and a note if there are more."""
+    """Fetch up to `limit` saved actors of a type. Return them, and a note for the user if more may follow."""
     found: list[AddressableReference] = []
     while True:
         after = found[-1] if found else None

@@ -1,4 +1,4 @@
-"""The conditions of `actors find`, as people write them who know SQL, Python or a shell."""
+"""Parses the conditions of `actors find`. It accepts the ways in which SQL, Python and shells write comparisons."""
 
 from __future__ import annotations
 
@@ -16,14 +16,17 @@ _SIGNS = {"<>": "ne", "!=": "ne", "<=": "lte", ">=": "gte", "^=": "startswith", 
 _SIGNS |= {"=": "eq", "<": "lt", ">": "gt"}
 _SIGN = "|".join(map(re.escape, _SIGNS))
 _CONDITION = re.compile(rf"(\w+)\s*({_SIGN})(.*)", re.DOTALL)
-#: As in JSON; as in SQL; as a word processor changes them.
+#: A value in quotes: those of JSON, those of SQL, or the curly quotes that a word processor makes of them.
 _QUOTED = re.compile(r""""(?:[^"\\]|\\.)*"|'(?:[^']|'')*'|\u201c[^\u201d]*\u201d|\u2018[^\u2019]*\u2019""")
-#: A value without quotes that may as well be a slip: another sign, an open quote, a further condition.
+#: A value without quotes that looks like a mistake: another sign, an open quote, a further condition.
 _UNCLEAR = re.compile(rf"""^[=<>"'\u201c\u2018]|(\s(and|or)\s|&&|\|\|)\s*\w+\s*({_SIGN})""", re.IGNORECASE)
 
 
 def parse_conditions(words: Sequence[str]) -> list[Condition]:
-    """Return the conditions in the arguments, of which the shell may have split one in three. Raises UsageError."""
+    """Parse command-line arguments into query conditions. Raises UsageError.
+
+    A condition is one argument, or three if the shell has split it into field, operator and value.
+    """
     conditions, rest = list[Condition](), list(words)
     while rest:
         text = rest.pop(0)

@@ -1,4 +1,4 @@
-"""The verb `invoke`: call a method of an actor, on whichever node it lives."""
+"""The command `invoke`: call a method of an actor, on whichever node it lives."""
 
 from __future__ import annotations
 
@@ -27,7 +27,10 @@ _NO_OPTION = re.compile("-[0-9]|-h.")
 
 
 class WithDashes(click.Command):
-    """A command that accepts -5 as an argument: a NUL hides it while click parses."""
+    """A click command that accepts arguments such as -5, which click would take for options.
+
+    It puts a NUL before each such argument while click parses. The callback `shown` removes the NUL.
+    """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         options = [option for option in self.params if isinstance(option, click.Option) and not option.is_flag]
@@ -42,7 +45,7 @@ class WithDashes(click.Command):
 
 
 def shown(_: click.Context, __: click.Parameter, value: str | tuple[str, ...]) -> str | tuple[str, ...]:
-    """Remove the NUL again."""
+    """Remove the NUL that `WithDashes` has put before an argument with a leading dash. This is a click callback."""
     return value.removeprefix("\0") if isinstance(value, str) else tuple(text.removeprefix("\0") for text in value)
 
 
@@ -99,7 +102,7 @@ def invoke(
 
 
 def argument(text: str) -> Json:
-    """Return the text as a JSON value if it is one, else the text itself."""
+    """Parse a command-line argument as JSON. Return the text itself if it is not valid JSON."""
     from orbit_lite.converters.json_text import load_json
 
     try:

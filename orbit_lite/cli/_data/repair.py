@@ -1,4 +1,4 @@
-"""The verbs `actors largest | check | set | delete | rename`: examine all saved data, and repair it."""
+"""The commands `actors largest | check | set | delete | rename`: examine all saved data, and repair it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verbs `tx …`: see transactions that have not ended, and decide for a coordinator that is lost."""
+"""The commands `tx …`: see transactions that have not ended, and decide for a coordinator that is lost."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ def resolve(*, id: str, outcome: str | None, reason: str, node: Remote, as_json:
 
 
 def operator_name() -> str:
-    """Return who runs this program."""
+    """Return `user@host` for the person who runs this program."""
     try:
         user = getpass.getuser()
     except (KeyError, ImportError, OSError):  # a container without a name for its user

@@ -1,4 +1,4 @@
-"""The verbs `actors export`, `import` and `audit`."""
+"""The commands `actors export`, `import` and `audit`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 _NOT_ASCII = re.compile(r"[^\0-~]+")
-#: The file has them all.
+#: The most losses that are printed as warnings. The export itself lists all of them.
 _MAX_LOSSES_SHOWN = 100
 _GOES_ON = "The node goes on with the import unless it has stopped, too: `orbit-lite actors audit` shows how far it is"
 
@@ -111,7 +111,12 @@ def export(
 
 
 def _tell_losses(losses: Sequence[str], count: int, file: Path | None, *, as_json: bool) -> int:
-    """Say that an export is partial, and return the exit status. file: None for stdout."""
+    """Print that an export is partial and what it lacks, and return the exit status.
+
+    Args:
+        count: how many intact actors the export has.
+        file: the export's file, or None if it went to stdout.
+    """
     if not as_json:
         warn(*losses[:_MAX_LOSSES_SHOWN])
         if len(losses) > _MAX_LOSSES_SHOWN:
@@ -132,7 +137,7 @@ def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str) ->
 
 
 def _print_lines(data: bytes) -> None:
-    """Write whole lines in ASCII, which no shell's code page changes."""
+    """Write lines of an export to stdout with JSON escapes for non-ASCII, so that no shell's code page changes them."""
     try:
         unescaped(sys.stdout).write(_NOT_ASCII.sub(lambda found: json.dumps(found[0])[1:-1], data.decode()))
     except BrokenPipeError:
@@ -179,7 +184,7 @@ def import_(
 
 
 def warn_unchecked(done: lite.ImportProgress) -> None:
-    """Name the types of an import for which the node has no class, and what its classes do not know."""
+    """Print an import's warnings, and a warning for each type that the node could not check for lack of its class."""
     warn(*done.warnings)
     for name in done.unchecked:
         warn(f"the node has no durable type {quote(name)}, so its states are not checked")
@@ -188,7 +193,12 @@ def warn_unchecked(done: lite.ImportProgress) -> None:
 async def import_file(
     file: Path, node: Remote, *, is_quiet: bool, source: str = "", **flags: Any
 ) -> lite.ImportProgress:
-    """Import a file, showing progress. source: its name in errors and the audit record. flags: of ImportRequest."""
+    """Import a file into the cluster, show the progress, and return the final counts.
+
+    Args:
+        source: the file's name in errors and in the audit record. The default is its path.
+        flags: further fields of `ImportRequest`.
+    """
     from orbit_lite._admin.data.client import upload
     from orbit_proto.orbit import lite
 

@@ -1,4 +1,4 @@
-"""The verbs `workflows …` and `queues …`: start and find runs, see their steps, and repair them."""
+"""The commands `workflows …` and `queues …`: start and find runs, see their steps, and repair them."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def list_(
 
 
 def _why(one: dict[str, Any]) -> str:
-    """Return what a run waits for, or what is wrong with it."""
+    """Return a note for a run's JSON document: the run's problem, or else the signals or time that it waits for."""
     if one["status"] not in ("queued", "waiting") or one["problem"]:
         return one["problem"] or ""
     signals = f"for {', '.join(one['signals'])}" if one["signals"] else ""
@@ -172,7 +172,7 @@ def show(*, actor: AddressableReference, id: str, limit: int, node: Remote, as_j
 
 
 def _print_failed_attempts(step: lite.RunStep) -> None:
-    """Print each traceback of a step once, with the attempts that have it."""
+    """Print each distinct traceback of a step once, with the numbers of the attempts that failed with it."""
     numbers: dict[str, list[str]] = {}
     for attempt in step.failed_attempts:
         numbers.setdefault(attempt.traceback, []).append(str(attempt.number))

@@ -1,1 +1,1 @@
-"""The verbs that need no cluster: a developer's tools, and the program's version."""
+"""The commands that need no cluster: a developer's tools, and the program's version."""

@@ -1,4 +1,4 @@
-"""The verbs `version` and `completion`."""
+"""The commands `version` and `completion`."""
 
 from __future__ import annotations
 

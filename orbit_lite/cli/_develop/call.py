@@ -1,4 +1,4 @@
-"""The verb `call`: call any gRPC server, using server reflection instead of generated code."""
+"""The command `call`: call any gRPC server, using server reflection instead of generated code."""
 
 from __future__ import annotations
 
@@ -70,7 +70,13 @@ def call(
 
 
 def read_data(text: str, what: str = "--data") -> Json:
-    """Return the JSON value of an argument. No object may repeat a name. Raises ParseError and IoError."""
+    """Parse a command-line argument that is JSON, @FILE, or @- for stdin. Raises ParseError and IoError.
+
+    No JSON object in it may repeat a name.
+
+    Args:
+        what: the argument's name in error messages.
+    """
     from orbit_lite.converters.json_text import load_json_strictly
 
     if text.startswith("@"):
@@ -108,7 +114,7 @@ def parse_header(text: str) -> tuple[str, str | bytes]:
 
 
 async def _reflect(address: str, what: str, symbol: str | None, timeout: float) -> tuple[object, str]:
-    """Return the answer to `list` or `describe`, as a document and as text."""
+    """Run `call … list` or `call … describe` by server reflection. Return the result as JSON data and as text."""
     from orbit_lite.services import ReflectionClient
 
     async with connected(address, timeout) as channel:
@@ -136,7 +142,7 @@ async def _call(
     timeout: float,
     as_json: bool,
 ) -> None:
-    """Print the replies as JSON. Raises OrbitError."""
+    """Call a gRPC method that is found by server reflection, and print its replies as JSON. Raises OrbitError."""
     from orbit_lite.codec.json import from_json, to_json
     from orbit_lite.rpc import MetadataError
     from orbit_lite.services import ReflectionClient

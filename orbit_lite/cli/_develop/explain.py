@@ -1,4 +1,4 @@
-"""The verb `explain`: what an ORB code means, without a node or a network."""
+"""The command `explain`: what an ORB code means, without a node or a network."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verb `generate`: turn .proto files into dataclasses and service stubs that use this library's base classes."""
+"""The command `generate`: turn .proto files into dataclasses and service stubs that use this library's base classes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verb `sim`: simulate clusters in virtual time with many kinds of faults, one run for each seed."""
+"""The command `sim`: simulate clusters in virtual time with many kinds of faults, one run for each seed."""
 
 from __future__ import annotations
 

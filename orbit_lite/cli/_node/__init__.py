@@ -1,1 +1,1 @@
-"""The verbs that configure, run and probe one node."""
+"""The commands that configure, run and probe one node."""

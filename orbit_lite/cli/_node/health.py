@@ -1,4 +1,4 @@
-"""The verb `health`: a health check for people, scripts and orchestrators."""
+"""The command `health`: a health check for people, scripts and orchestrators."""
 
 from __future__ import annotations
 
@@ -61,7 +61,10 @@ def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json:
 
 
 def _served_endpoint() -> str | None:
-    """Return where `serve` would listen here. None: at the default, or the command names its node."""
+    """Return the address at which `serve` would listen, given this machine's settings.
+
+    Return None if that is the default address, or if the command's options name a node.
+    """
     if names_node():
         return None
     if not any(map(os.environ.get, _SETTINGS)) and not any(Path(file).is_file() for file in _FILES):
@@ -99,7 +102,10 @@ async def _health(service: str, *, watch: bool, endpoint: str, timeout: float, a
 
 
 async def _report(service: str, status: ServingStatus, channel: Channel, *, as_json: bool) -> int:
-    """Print a status, and return the exit status. Ask a node why it is not ready: the health protocol cannot say."""
+    """Print a health status, and return the exit status.
+
+    If the node is not serving, also ask it for the reasons, which the health protocol does not carry.
+    """
     exit_status = {"SERVING": _SERVING, "SERVICE_UNKNOWN": _CALL_FAILED}.get(status.name, _NOT_SERVING)
     problems: tuple[str, ...] = ()
     if exit_status == _NOT_SERVING:

@@ -1,4 +1,4 @@
-"""What a command that embeds `serve`, such as Django's `orbit_serve`, adds to the settings of its node."""
+"""Lets a command that embeds `serve`, such as Django's `orbit_serve`, add to the settings of its node."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, kw_only=True)
 class Project:
-    """The program that the node serves.
+    """The application on whose behalf a command embeds `serve`, such as a Django project.
 
     Attributes:
-        identity: is the same in each release of the project, and differs between projects.
-        folder: for a node whose options, file and variables give it no other place for the state.
-        complete: returns the user's settings with what the project needs, such as its actors.
-        reloader: for `--reload`.
+        identity: a text that is the same in each release of the project, and differs between projects.
+        folder: the data folder to use if the node's settings name no other place for the state.
+        complete: takes the user's settings, and returns them with the project's additions, such as its actors.
+        reloader: restarts the process for `--reload`.
     """
 
     identity: str

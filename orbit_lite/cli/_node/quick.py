@@ -21,7 +21,7 @@ _PATIENCE = 1.0
 
 
 def is_serving(endpoint: str, service: str) -> bool:
-    """Return whether the server certainly answers that it serves. False also means: not known."""
+    """Return True if a quick gRPC health check without TLS answers SERVING. False means not serving, or unknown."""
     place, name = _PLAIN.fullmatch(endpoint), service.encode()
     if not FAST or place is None or len(name) > 100:
         return False

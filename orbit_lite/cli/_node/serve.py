@@ -1,4 +1,4 @@
-"""The verb `serve`: run one node in this process."""
+"""The command `serve`: run one node in this process."""
 
 from __future__ import annotations
 
@@ -79,7 +79,12 @@ def serve_node(
     reloader: Reloader | None = None,
     project: Project | None = None,
 ) -> None:
-    """Run the node that `make` creates from the configuration. options: the values of `node_options`."""
+    """Load the configuration, create a node, and run it until it is stopped.
+
+    Args:
+        make: creates the node from the configuration.
+        options: the values of the command-line options that `node_options` adds.
+    """
     from orbit_lite.node._process import end_with_stdin, exit_blocked, exit_by, invited
     from orbit_lite.node.certificates import Standing, with_cluster_file
     from orbit_lite.node.settings._known_folders import check_project, remember_project
@@ -123,7 +128,7 @@ def serve_node(
             loop = asyncio.get_running_loop()
             reloader.on_change(partial(loop.call_soon_threadsafe, lambda: tasks.spawn(make_way(), "reload")))
         if node.certificates.has_authority and not die_with_parent:
-            remember(node.certificates.file, node.url)  # for the verbs that ask a node
+            remember(node.certificates.file, node.url)  # for the commands that ask a node
         if node.certificates.standing is Standing.FOUNDER and not as_json:
             tasks.spawn(_tell_how_to_join(node), "invitation")
 
@@ -138,7 +143,10 @@ def serve_node(
 
 
 def _config_of(loaded: LoadedConfig, project: Project | None) -> NodeConfig:
-    """Return the user's settings. A project's node also hosts the project's actors, and keeps their state."""
+    """Return the node's configuration: the user's settings, plus the project's additions if there is a project.
+
+    A project's node hosts the project's actors. It uses the project's folder if its state would be only in memory.
+    """
     if project is None:
         return loaded.config
     config = project.complete(loaded)
@@ -151,7 +159,7 @@ def _is_in_memory(config: NodeConfig) -> bool:
 
 
 def _with_disk(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with a folder, if the node needs one to keep its state."""
+    """Return the configuration with a data folder added if the state would otherwise be lost by `--reload`."""
     if not _is_in_memory(config):
         return config
     folder = Path(f"reload-{config.port}.orbit")

@@ -1,4 +1,4 @@
-"""The options for a node's configuration, and the verb `config`, which prints the configuration.
+"""The options for a node's configuration, and the command `config`, which prints the configuration.
 
 Options override the environment, which overrides the file, which overrides the defaults. `--no-config` reads no file;
 the demo starts its nodes that way.
@@ -99,7 +99,10 @@ def node_options(function: _Function) -> _Function:
 
 
 def load(options: Mapping[str, Any]) -> LoadedConfig:
-    """Return the configuration with the values of `node_options`. Warns on stderr. Raises ConfigurationError."""
+    """Load a node's configuration from the values of `node_options`, the environment and the file.
+
+    Print its warnings on stderr. Raises ConfigurationError.
+    """
     from orbit_lite.node import load_config
     from orbit_lite.node.settings.loading import SEARCH_PATH
     from orbit_lite.security._signing.tools import can_sign

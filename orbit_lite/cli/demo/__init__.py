@@ -3,7 +3,7 @@
 bank      the accounts and the transfer, as a user writes them; the rest only drives and checks them
 play      run the transfers, kill nodes meanwhile, and count the money
 report    the result, as JSON and as text
-command   the verb
+command   the options, and the entry point
 
 `orbit_lite._demo` has the node processes and reads the input.
 """

@@ -1,4 +1,4 @@
-"""The verb `demo`: read options and input, run the demo, print the report."""
+"""The command `demo`: read options and input, run the demo, print the report."""
 
 from __future__ import annotations
 
@@ -151,7 +151,7 @@ def demo(
 
 
 async def _start_server(kind: str, folder: Path, stack: AsyncExitStack) -> dict[str, str]:
-    """Start etcd or PostgreSQL until the stack closes. Return the variables that lead the nodes to it."""
+    """Start etcd or PostgreSQL, which runs until `stack` closes. Return the environment that points nodes to it."""
     if kind == "etcd":
         from orbit_lite.testing.etcd import LocalEtcd
 
@@ -180,7 +180,7 @@ def _let_sigterm_cancel(stack: AsyncExitStack) -> None:
 
 
 def _read(source: str | None) -> tuple[str, bytes]:
-    """Return a name for the input, and its bytes. Raises IoError."""
+    """Read the demo's input from a file, stdin ("-") or the sample (None). Return name and bytes. Raises IoError."""
     if source is None:
         from orbit_lite._demo.sample import make_sample
 

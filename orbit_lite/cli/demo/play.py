@@ -27,9 +27,12 @@ _LIMIT = 60.0  # seconds for a transfer, and for the count: a killed node costs 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """balance: most cents that a transfer may leave in the account that it pays. timeout: seconds for each call.
+    """The limits under which the demo runs its transfers.
 
-    in_flight: most transfers that run, or wait for an earlier one of the same account.
+    Attributes:
+        balance: the most cents that the receiving account may have after a transfer. None sets no limit.
+        in_flight: the most transfers that are running, or are waiting for an earlier transfer of the same account.
+        timeout: the seconds that each call may take.
     """
 
     balance: int | None = None
@@ -39,9 +42,11 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """A node that was killed while transfers ran.
+    """The record of a node that the demo killed while transfers ran.
 
-    ended: transfers that had ended by then. seconds: until the running ones had ended.
+    Attributes:
+        ended: how many transfers had ended before the kill.
+        seconds: how long it took until the transfers that were running at the kill had ended.
     """
 
     node: str
@@ -54,9 +59,14 @@ class Kill:
 class Result:
     """The outcome of the demo.
 
-    ended: number of transfers that have ended. refused: those that the bank refused, and why. failed: those with an
-    unknown outcome, and why. balances: cents in each account at the end. rates: transfers a second before the first
-    kill, and after the recovery from the last. slowest: the slowest transfer's seconds. seconds: the total time.
+    Attributes:
+        ended: how many transfers have ended.
+        refused: the transfers that the bank refused, each with the reason.
+        failed: the transfers whose outcome is unknown, each with the error.
+        balances: the cents in each account at the end.
+        rates: the transfers per second before the first kill, and after the recovery from the last kill.
+        slowest: the duration of the slowest transfer, in seconds.
+        seconds: the duration of all transfers together.
     """
 
     ended: int = 0
@@ -72,9 +82,11 @@ class Result:
 async def play(
     sheet: Sheet, cluster: Cluster, progress: Progress, *, opening: int, kill: bool, limits: Limits
 ) -> Result:
-    """Run the sheet's transfers on the cluster, and return what has happened. Raises OrbitError.
+    """Run the sheet's transfers on the cluster, and return the outcome. Raises OrbitError.
 
-    opening: cents that are paid into each account first. kill: whether to kill nodes.
+    Args:
+        opening: the cents that are paid into each account first.
+        kill: kill two nodes while the transfers run.
     """
     urls, file = [node.url for node in cluster.nodes], cluster.cluster_file
     async with OrbitClient(urls, cluster_file=file, request_timeout=limits.timeout) as client:
@@ -94,7 +106,7 @@ async def play(
 
 
 async def _count(client: OrbitClient, accounts: Sequence[str]) -> dict[str, int]:
-    """Return all balances as they are at one moment. This is right while transfers run, too: it is a transaction."""
+    """Return the balances of all accounts, read in one transaction, so that they are consistent while transfers run."""
 
     async def read() -> list[int]:
         return await _each(accounts, lambda name: client.actor(Account, name).balance())
@@ -122,12 +134,12 @@ class Traffic:
         self._client = client
         self._cluster = cluster
         self._progress = progress
-        self._prefix = secrets.token_hex(4)  # an id applies once in the life of a cluster
+        self._prefix = secrets.token_hex(4)  # a cluster commits each transaction id only once
         self._running: set[asyncio.Task[None]] = set()
         self._milestones: dict[int, asyncio.Event] = {}
 
     async def run(self, transfers: Sequence[Transfer]) -> None:
-        """Run many transfers at the same time, but those of each account in their order."""
+        """Run the transfers concurrently, but keep the order of the transfers that share an account."""
         latest: dict[str, asyncio.Task[None]] = {}
         places = asyncio.Semaphore(self._limits.in_flight)
         began = time.perf_counter()

@@ -21,7 +21,13 @@ _SHOWN_ROWS = 15
 
 @dataclass(frozen=True)
 class Report:
-    """source: name of the input. opening: cents in each account at the start. limit: see `Limits.balance`."""
+    """The demo's input and outcome, from which it derives whether all balances are right.
+
+    Attributes:
+        source: the name of the input.
+        opening: the cents in each account at the start.
+        limit: the most cents that the receiving account may have after a transfer, or None.
+    """
 
     source: str
     sheet: Sheet
@@ -62,7 +68,7 @@ class Report:
 
     @property
     def counts(self) -> dict[str, int]:
-        """Number of rows, by what became of them."""
+        """How many rows were done, were refused, were bad, and have failed."""
         result = self.result
         done = result.ended - len(result.refused) - len(result.failed)
         bad = len(self.sheet.rejections)
@@ -117,7 +123,7 @@ def _sorted(rows: dict[Transfer, str]) -> list[tuple[Transfer, str]]:
 
 
 def print_report(report: Report, *, everything: bool = False) -> None:
-    """Print the report. everything: print all balances and rows instead of a selection."""
+    """Print the demo's report as text. With `everything`, print all balances and rows instead of a selection."""
     _print_balances(report, everything=everything)
     bad = [
         (str(row.first) if row.first == row.last else f"{row.first}-{row.last}", row.reason, row.text)
