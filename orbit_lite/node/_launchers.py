@@ -16,7 +16,12 @@ from orbit_lite.services.actors.peer import INVOKE
 
 @dataclass
 class KnownLaunchers(Launchers):
-    """cluster: its name today. A run may come from another cluster, by a restore or an import."""
+    """Records who has launched a workflow run, and restores that identity while the run's code executes.
+
+    Attributes:
+        cluster: the cluster's current name. It replaces the name in a saved identity, because a run may come from
+            another cluster, by a restore or an import.
+    """
 
     cluster: str
     records: Records

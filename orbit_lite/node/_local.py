@@ -1,4 +1,4 @@
-"""LocalNode: what the parts of a node know about it, such as its state."""
+"""`LocalNode`: the state, settings and identity of a node, which all its parts share."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from orbit_lite.rpc import ConnectionPool
 
 __all__ = ["ROWS_TAG", "STATUS", "LocalNode", "NodeState", "Peers"]
 
-#: Members with a `state` say which version of its schema they can use. Older releases do not.
+#: Tag with the version of the database schema that a member with a `state` can use. Older releases do not set it.
 ROWS_TAG = "orbit-lite.schema"
-#: Says that a node keeps apart the transaction ids of callers with different rights.
+#: Tag which says that a node keeps apart the transaction ids of callers with different rights.
 IDS_TAG = "orbit-lite.ids"
-#: Says "yes" or "no": whether a member with a `state` can save actors now.
+#: Tag with "yes" or "no": whether a member with a `state` can save actors now.
 SAVES_TAG = "orbit-lite.saves"
 
 _log = logging.getLogger("orbit_lite.node")
@@ -55,7 +55,7 @@ STATUS = {
 
 
 class Peers(OtherNodes, Protocol):
-    """The way to other nodes: gRPC, or the simulator's network."""
+    """The interface through which a node calls other nodes: over gRPC, or over the simulator's network."""
 
     #: Called by `forget`.
     on_gone: Callable[[], None]
@@ -65,7 +65,10 @@ class Peers(OtherNodes, Protocol):
 
 
 class LocalNode:
-    """One start of a node, real or simulated. `Wiring` sets `actors` and `peers`."""
+    """The base of real and simulated nodes: what a node's parts need to know about it, from its start to its stop.
+
+    `Wiring` sets `actors` and `peers`.
+    """
 
     actors: ActorSystem
     peers: Peers
@@ -77,7 +80,7 @@ class LocalNode:
         self.config = config
         self.registry = registry
         self.pool = pool
-        #: Larger than at all earlier starts.
+        #: Identifies this start of the node. It is larger than at all earlier starts.
         self.incarnation = incarnation
         self.state = NodeState.NEW
         self._clock = Clock()
@@ -88,9 +91,10 @@ class LocalNode:
         #: Whether the node takes no durable actors, because it cannot use the database of their records.
         self._lacks_records = False
         self._can_save = True
-        #: Empty without a `directory`.
+        #: Drawn at each start of a node with a `directory`, else empty. See `services.actors._membership`.
         self._membership_token = ""
-        #: Whether to keep a drain from the peers, who would then give this node no actors, or start its actors anew.
+        #: Whether a draining node still lists itself as active. Once its peers see the drain, they place no actors on
+        #: it, or start its actors elsewhere.
         self._claims_its_actors = True
         #: The `time.monotonic` by which the drain must end; 0 before it begins.
         self._drain_deadline = 0.0
@@ -121,7 +125,7 @@ class LocalNode:
 
     @property
     def _listed_info(self) -> NodeInfo:
-        """The node's description for its directory."""
+        """The description that the node registers in its directory. It hides a drain until the drain is announced."""
         if self.state is NodeState.DRAINING and self._claims_its_actors:
             return replace(self.info, status=NodeStatus.ACTIVE)
         return self.info
@@ -136,7 +140,8 @@ class LocalNode:
     def refuse_to_run(self, reason: OrbitError) -> None:
         """Stop a node that cannot take part in its cluster: `serve_forever` raises the reason.
 
-        An embedded node must not end its program. It logs the reason, and fails its checks of health from now on.
+        A node that is embedded in a program must not end that program. It logs the reason, and fails its health checks
+        from now on.
         """
         if self._is_embedded and self._refusal is None:
             _log.error("%s: %s: %s", self.node_id, NEEDS_RESTART, reason.message, extra={"code": reason.orb_code})

@@ -1,4 +1,8 @@
-"""The parts of a node that look for lost runs; see `workflows.control.lost_runs`."""
+"""The parts of a node that find and restart workflow runs whose execution was lost.
+
+A running run has a *dormant recovery*: a scheduled call that never falls due, and that names the shard which executes
+the run. These parts check those calls; see `workflows.control.lost_runs`.
+"""
 
 from __future__ import annotations
 
@@ -15,18 +19,18 @@ from orbit_lite.model.shards import read_ports, shard_id
 from orbit_lite.node._local import SAVES_TAG
 from orbit_lite.node.parts import Part
 
-#: The values of `STEPS_TAG` in the releases that know no marks of running runs.
+#: The values of `STEPS_TAG` in the releases that know no dormant recoveries.
 _EARLIER_RELEASES: Final = (None, "3", "4")
 
 
 def own_marks_part(actors: ActorSystem, records: Records) -> Part:
-    """Let a shard mark its running runs, and return the part that checks those marks."""
+    """Let a shard use dormant recoveries, and return the part that compares them with the runs that it executes."""
     engine = actors._workflows.engine
     shared = actors._shared
     tasks = Tasks()
 
     def may_mark() -> bool:
-        # Only its timed recovery tells a run of what a stranger has saved for it.
+        # Only a timed recovery lets a run notice what a node of another cluster has saved for it in the database.
         if engine.is_draining or (shared.database is not None and shared.database.has_strangers):
             return False
         return engine.has_runners()
@@ -36,7 +40,7 @@ def own_marks_part(actors: ActorSystem, records: Records) -> Part:
         steps = ClockSteps(records.now)
 
         async def check() -> bool:
-            # No timed recovery wakes a run that has a mark.
+            # No timed recovery wakes a run that has a dormant recovery.
             workflows = actors._workflows.loaded
             if steps.take() and workflows is not None:
                 await workflows.reread_clock()
@@ -50,7 +54,10 @@ def own_marks_part(actors: ActorSystem, records: Records) -> Part:
 
 
 def orphans_part(node_id: NodeId, directory: Directory, records: Records, *, has_database: bool) -> Part:
-    """Return the part that fires the marks of other nodes, while this node has the lowest id of those that can."""
+    """Return the part that restarts the runs of nodes that are gone, by firing their dormant recoveries.
+
+    Of the members that can do this, only the member with the lowest id acts.
+    """
     tasks = Tasks()
     news = asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.node`."""
+"""Adapters that keep the deprecated signatures and classes of `orbit_lite.node` working."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ def orbit_node(
 
 
 class Members:
-    """The node's directory as a Membership. Without Raft or etcd, it has a table that programs can change."""
+    """Serves the deprecated `OrbitNode.membership` from the node's directory.
+
+    Without Raft or etcd, it also exposes the table of members, which programs can change.
+    """
 
     def __init__(self, node: OrbitNode) -> None:
         self.node_id = node.node_id

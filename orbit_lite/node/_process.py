@@ -1,6 +1,6 @@
-"""What only a node with a process of its own does: it joins by the user's credentials, takes signals, and exits.
+"""What a node needs when it is the whole process: signal handling, forced exits, and joining by the user's credentials.
 
-SIGTERM and SIGINT drain and stop it, a second one stops it at once, and SIGHUP reloads its settings.
+SIGTERM and SIGINT drain and stop the node, a second signal stops it at once, and SIGHUP reloads its settings.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ _log = logging.getLogger("orbit_lite.node.signals")
 
 
 def invited(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with a token, if the cluster to join is one of this machine that wants one."""
+    """Return the configuration with a join token added, if the cluster to join runs on this machine and needs a token.
+
+    The token is requested with the user's local credentials for that cluster.
+    """
     if config.token is not None or config.cluster_file is not None or config.secure is False:
         return config
     found = next(((url, file) for url in config.join if (file := find(url)) is not None), None)
@@ -53,21 +56,29 @@ def invited(config: NodeConfig) -> NodeConfig:
 
 
 async def _ask_for_token(url: str, file: Path) -> JoinToken:
-    """Ask the node at `url` to invite one node. file: the cluster's, on this machine."""
+    """Ask the node at `url` for a token with which one voter can join.
+
+    Args:
+        file: the cluster file on this machine, which has the credentials.
+    """
     async with ConnectionPool(ssl=credentials_of(file)[1]) as pool:
         client = EnrolmentClient(pool.channel(url))
         return await client.invite(INVITED["voter"], _INVITED, once=True)
 
 
 def exit_blocked() -> None:
-    """End the process, whose event loop cannot stop it."""
+    """End the process with status 1, because an event loop is blocked and the node cannot stop normally."""
     _exit(1, "the node exits: an event loop has been blocked for `stall_timeout`. See `exit_on_stall`")
 
 
 def exit_by(deadline: float, status: int) -> None:
-    """End the process at a `time.monotonic` if what its stopped node has left behind still keeps it alive.
+    """Force the process to exit at a deadline, if leftover tasks or threads of its stopped node still keep it alive.
 
-    Python would wait for any task that ignores its cancellation, and any thread of an executor, as of `to_thread`.
+    Python would wait for any task that ignores its cancellation, and for any executor thread, such as `to_thread`'s.
+
+    Args:
+        deadline: a time of `time.monotonic`.
+        status: the exit status.
     """
     loop = asyncio.get_running_loop()
 
@@ -82,7 +93,7 @@ def exit_by(deadline: float, status: int) -> None:
 
 
 def _exit(status: int, message: str) -> None:
-    """End the process by force. Its output may be what blocks, so do not wait long for that."""
+    """Log a message and end the process by force. The log's output may be blocked, so wait only a second for it."""
 
     def tell() -> None:
         logging.getLogger("orbit_lite.node").error(message)
@@ -102,7 +113,13 @@ def end_with_stdin() -> None:
 
 @dataclass(eq=False, repr=False)
 class Signals:
-    """Handles signals for a node within the block. No effect outside the main thread."""
+    """A context manager that handles SIGTERM, SIGINT and SIGHUP for a node. It has no effect outside the main thread.
+
+    Attributes:
+        drain: called on the first SIGTERM or SIGINT.
+        stop: called after the drain, or at once on a second signal.
+        reload: called on SIGHUP. None leaves SIGHUP unhandled.
+    """
 
     node_id: NodeId
     _: KW_ONLY

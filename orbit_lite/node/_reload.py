@@ -29,7 +29,10 @@ _WAITS = "the node starts again when a Python file changes"
 
 
 class ProgramFiles:
-    """The files of the loaded modules, except those of Python, of installed packages and of this library."""
+    """Watches the source files of the user's program for changes.
+
+    These are the files of the loaded modules, except those of Python, of installed packages and of this library.
+    """
 
     def __init__(self) -> None:
         self._began = time.time_ns()
@@ -37,7 +40,7 @@ class ProgramFiles:
         self._folders: set[Path] = set()
 
     def add_failure(self, error: BaseException | None) -> None:
-        """Watch the folders of the files that an error has passed: a module that fails does not stay loaded."""
+        """Also watch the folders of the files in an error's traceback: a module that fails does not stay loaded."""
         files: list[str] = []
         while error is not None:
             files += [frame.filename for frame in traceback.extract_tb(error.__traceback__)]
@@ -46,7 +49,7 @@ class ProgramFiles:
         self._folders = {Path.cwd(), *(Path(file).parent for file in files if is_own_file(file))}
 
     def add_neighbours(self) -> None:
-        """Watch the folders of all watched files: the program may have got a module that this process lacks."""
+        """Also watch the folders of all watched files: the program may now import a module that was never loaded."""
         self._folders |= {Path(file).parent for file in self._files()}
 
     def wait(self) -> list[str]:
@@ -56,7 +59,7 @@ class ProgramFiles:
         return changed
 
     def changed(self) -> list[str]:
-        """Return the files that have changed since the last look, or at first since this object was made."""
+        """Return the files that have changed since the previous call, or since this object was made."""
         found = []
         for file in set(self._files()):
             stamp = file_stamp(file)
@@ -72,10 +75,11 @@ class ProgramFiles:
 
 
 class Reloader:
-    """Watches the files from a thread, stops the node after a change, and then replaces the process.
+    """Watches the program's files from a thread, stops the node after a change, and then replaces the process.
 
     Args:
-        can_start: returns whether a new process would come as far as its own reloader, and else shows why not.
+        tell: shows a message to the user.
+        can_start: returns whether a new process would get far enough to start its own reloader. If not, it shows why.
     """
 
     def __init__(self, tell: Callable[[str], None], can_start: Callable[[], bool] = lambda: True) -> None:
@@ -88,7 +92,10 @@ class Reloader:
         self._stop: Callable[[], object] = lambda: None
 
     def run(self, serve: Callable[[], None], show: Callable[[ConfigurationError], object]) -> None:
-        """Run a node. If its program cannot start, `show` why and wait for a change. Returns when a signal stops it."""
+        """Run a node by calling `serve`, and return when a signal stops the node.
+
+        If the program cannot start, pass the error to `show`, and wait for a change of the files.
+        """
         self._watcher = start_thread(self._watch, "reload")
         try:
             serve()
@@ -100,14 +107,17 @@ class Reloader:
             self._watcher.join()
 
     def wait_after(self, error: BaseException) -> None:
-        """Wait for a change of a program that cannot start, and then replace the process."""
+        """After the program has failed to start, wait until a file changes, and then replace the process."""
         self.files.add_failure(error)
         self._tell(_WAITS)
         self._has_ended.set()
         (self._watcher or start_thread(self._watch, "reload")).join()
 
     def on_change(self, stop: Callable[[], object]) -> None:
-        """Call this function after a change, from any thread; at once if there has been one."""
+        """Set the function that stops the node after a change.
+
+        Any thread may call that function. It is called at once if a file has changed already.
+        """
         self._stop = stop
         if self._has_changed.is_set():
             stop()

@@ -1,6 +1,7 @@
-"""Loads what `--actors` names: modules with actors, and setup functions with their clean-up. Says where one fails.
+"""Loads what `--actors` names: modules with actors, and setup functions with their clean-up.
 
-Each shard runs the functions in its own event loop, so what they make, such as a pool, never has to travel.
+Errors name the user's line that has failed. Each shard runs the setup functions in its own event loop, so the objects
+that they make, such as a connection pool, never have to be sent between shards.
 """
 
 from __future__ import annotations
@@ -46,7 +47,11 @@ def load_actors(module: str) -> list[type]:
 
 
 def import_actors(module: str) -> ModuleType:
-    """Import a module. Raises ConfigurationError if there is none, or with the error and the line that raised it."""
+    """Import a module of actors by its name.
+
+    Raises:
+        ConfigurationError: the module does not exist, or its import failed. The message has the error and its line.
+    """
     if module.endswith((".py", "/")):
         raise ConfigurationError(f"actor module {quote(module)!r}: write the module's name, as after `import`")
     try:
@@ -59,7 +64,11 @@ def import_actors(module: str) -> ModuleType:
 
 
 def describe_failure(error: BaseException, function: str = "<module>") -> str:
-    """Return the end of the traceback on one line: error, file, line number, code. function: the user's own."""
+    """Describe an error on one line: its text, file, line number and code.
+
+    Args:
+        function: the name of the user's function. The last frame with this name gives the place.
+    """
     what = traceback.format_exception_only(error)[-1].strip()
     if isinstance(error, SyntaxError):
         file, number, code = error.filename, error.lineno, error.text
@@ -83,11 +92,11 @@ def is_setup(entry: object) -> bool:
 
 
 class Setup:
-    """The setup functions of one shard.
+    """Runs the user's setup functions for one shard, and their clean-up when the shard stops.
 
     Args:
-        entries: functions, and the node's `actor_modules`.
-        register: gets each class that a function registers, and the arguments of its constructor.
+        entries: functions, and the node's `actor_modules`. Entries that name only a module are skipped.
+        register: called with each class that a function registers, and the arguments of its constructor.
     """
 
     def __init__(
@@ -130,7 +139,7 @@ class Setup:
             await result
 
     async def close(self) -> None:
-        """Run the rest of each function, the last one first."""
+        """Run the clean-up of each setup function, which is the code after its `yield`, the last function first."""
         try:
             await self._open.aclose()
         except Exception:  # noqa: BLE001  # the node has stopped, so nobody could handle it

@@ -1,7 +1,8 @@
-"""Wiring: connects everything between a node's network and its log, for real nodes and for those of tests alike.
+"""Connects everything between a node's network and its log, so that real nodes and simulated nodes run the same code.
 
-It chooses the directory (a `Membership`) and the place of the records (a `Storage`) independently. Calls, actors and
-transactions see only their ports. A part that actors need belongs here; one that needs a socket, in `OrbitNode`.
+`Wiring` chooses the directory (a `Membership`) and the place of the records (a `Storage`) independently. Calls, actors
+and transactions see only their interfaces. A part that actors need belongs here. A part that needs a socket belongs in
+`OrbitNode`.
 """
 
 from __future__ import annotations
@@ -42,10 +43,16 @@ _Hosting = TypeVar("_Hosting", bound=Hosting)
 
 
 class Wiring(Generic[_Hosting]):
-    """The directory, the records, the actors and the two-phase commit of one node. Raises ConfigurationError.
+    """Builds and connects the directory, the records, the actors and the two-phase commit of one node.
 
-    host: a class of `Hosting`, with its network. raft: None for a node without consensus. sender: carries the messages
-    of two-phase commit; None: gRPC. memory: see `MemoryStorage`.
+    Args:
+        host: makes the node's `Hosting`, and so decides which network the node uses.
+        raft: the node's consensus, or None if it has none.
+        sender: carries the messages of two-phase commit. None uses gRPC.
+        memory: records that a test keeps across restarts; see `MemoryStorage`.
+
+    Raises:
+        ConfigurationError: the settings of the directory or the database cannot be used.
     """
 
     def __init__(
@@ -97,13 +104,13 @@ class Wiring(Generic[_Hosting]):
             self.foundation.append(
                 Part("two-phase commit", start=driver.start, close=driver.close, samples=driver.samples)
             )
-        #: The parts that run actors, and after them those that give them work: these drain first.
+        #: The parts that run actors, followed by the parts that give actors work. The latter drain first.
         self.work = [*self.hosting.parts, self._deliver(node), membership.presence]
         self.work += [self._finish_steps(node), self._schedule(node), self._feed(node)]
         self.work.append(orphans_part(node.node_id, self.homes, records, has_database=storage.database is not None))
 
     def _finish_steps(self, node: LocalNode) -> Part:
-        """Return the part whose drain waits for the running steps, while the node still serves calls and launches."""
+        """Return the part whose drain waits for running workflow steps, while the node still serves calls."""
 
         async def drain(limit: float) -> Drained | None:
             if not node.registry._workflows.programs:
@@ -152,7 +159,7 @@ class Wiring(Generic[_Hosting]):
         return Feeders(node.registry, fed).part
 
     def _is_held(self) -> bool:
-        """Return whether the node must start no run by itself, as in a restored copy."""
+        """Return whether the node must not start runs by itself: a restore has paused them, or it is behind the log."""
         return self.raft is not None and (self.raft.holds_calls or self._is_behind)
 
     def _deliver(self, node: LocalNode) -> Part:
@@ -177,7 +184,7 @@ class Wiring(Generic[_Hosting]):
 
     @property
     def parts(self) -> Parts:
-        """All parts, for a node that has no others."""
+        """All parts that this object has built. A simulated node needs no others."""
         return Parts(*self.foundation, *self.work)
 
     @property
@@ -192,7 +199,7 @@ class Wiring(Generic[_Hosting]):
         return self._fallback is not None and self._fallback.is_behind
 
     def followers(self) -> dict[NodeId, str]:
-        """Return the members of the log with their addresses, if this node leads them."""
+        """Return the Raft members with their addresses if this node is the leader, else an empty dict."""
         raft = self.raft
         if raft is None or raft.transport is None or not raft.consensus.is_leader():
             return {}
@@ -206,7 +213,7 @@ class Wiring(Generic[_Hosting]):
         return self.membership.has_lost_lease and not (self._fallback is not None and self._fallback.asks_others)
 
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
-        """Return what the node knows about itself, together with its state in the cluster."""
+        """Return the facts from which the node's readiness is judged: its phase, consensus, records and directory."""
         consensus = None if self.raft is None else self.raft.standing()
         if consensus is not None and consensus.is_member and self._fallback is not None and self._fallback.is_on:
             consensus = replace(consensus, failure=consensus.failure or "it was removed, and added again while it ran")

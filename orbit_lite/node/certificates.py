@@ -1,7 +1,7 @@
-"""Obtains a node's certificate, and makes the part that renews it and issues others.
+"""Obtains a node's TLS certificate, and builds the part that renews it and issues certificates to others.
 
-It comes from the user's own CA (`[security]`) or from the cluster's: the founder creates that CA, and other nodes join
-with a token. Only a node on loopback, or one with --insecure, runs without TLS.
+The certificate comes from the user's own CA (`[security]`) or from the cluster's CA. The founder creates the cluster's
+CA, and other nodes join with a token. Only a node on loopback, or with --insecure, runs without TLS.
 """
 
 from __future__ import annotations
@@ -64,9 +64,14 @@ def is_loopback(bind: str) -> bool:
 
 
 def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standing:
-    """Return the source of a node's certificates. Raises ConfigurationError if others could misuse the node.
+    """Decide from where a node gets its certificates.
 
-    has_log: it has taken part in consensus before. has_file: its folder has a cluster file.
+    Args:
+        has_log: whether the node has taken part in consensus before.
+        has_file: whether the node's folder has a cluster file.
+
+    Raises:
+        ConfigurationError: others could reach the node without certificates, or `secure` contradicts the cluster.
     """
     if config.security.certificate is not None:
         return Standing.OWN
@@ -119,7 +124,7 @@ def with_cluster_file(config: NodeConfig) -> NodeConfig:
 
 
 def _as_replica(config: NodeConfig, file: ClusterFile) -> NodeConfig:
-    """Return the configuration of a node whose cluster file is that of all nodes."""
+    """Return the configuration of a node that uses a cluster file which all nodes share. Raises ConfigurationError."""
     setting = f"cluster_file={str(config.cluster_file)!r}"
     if with_raft(config).raft:
         raise ConfigurationError(
@@ -138,13 +143,16 @@ def _as_replica(config: NodeConfig, file: ClusterFile) -> NodeConfig:
 
 
 def _origin_of(config: NodeConfig) -> Origin | None:
-    """Return what a restore has left for the node, if its store is from one."""
+    """Return the `Origin` that a restore has written into the node's folder, or None if it was not restored."""
     folder = config.data_dir
     return Origin.read(folder) if config.raft and folder is not None and raft_directory(folder).exists() else None
 
 
 def _as_restored(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with the id that a restore gave to the cluster, if it has an earlier one or none."""
+    """Return the configuration with the cluster id that a restore has chosen.
+
+    The id is replaced only if the configuration has the default id, or an id from before the restore.
+    """
     origin = _origin_of(config)
     if origin is None or config.cluster_id not in ("default", *origin.former_ids):
         return config
@@ -152,13 +160,18 @@ def _as_restored(config: NodeConfig) -> NodeConfig:
 
 
 class Certificates:
-    """The certificates of a node. files: None = it has none.
+    """Finds or obtains the TLS certificate of a node. Nothing is written before `obtain`.
 
-    record: the cluster's certificate record, if it issues them itself.
+    Attributes:
+        standing: from where the node gets its certificates.
+        files: the files of the node's credentials, or None if it has none.
+        record: the replicated record of issued certificates, if the cluster issues them itself.
+
+    Raises:
+        ConfigurationError: see `standing_of`.
     """
 
     def __init__(self, config: NodeConfig, node_id: NodeId) -> None:
-        """Raises ConfigurationError; see `standing_of`. Writes nothing before `obtain`."""
         self.record = SecurityRecord()
         self.node_id = node_id
         self._config = config
@@ -182,7 +195,10 @@ class Certificates:
             )
 
     def _standing_after(self, origin: Origin) -> Standing:
-        """Return the standing of a restored node. Its token or file to join by, if any, is of the old cluster."""
+        """Decide from where a restored node gets its certificates.
+
+        A token or cluster file in its settings belongs to the old cluster, so the node cannot join by it.
+        """
         config = self._config
         if origin.cluster_id != config.cluster_id:
             raise ConfigurationError(
@@ -271,7 +287,7 @@ class Certificates:
             await asyncio.to_thread(self._renew_expired)
 
     def _check_founding(self, file: ClusterFile) -> None:
-        """Raise ConfigurationError if new credentials would take a member to the other side of a restore."""
+        """Raise ConfigurationError if a member's new credentials have another founding id, as after a restore."""
         is_member = self.file.exists() and _had_cluster(self.file.parent)
         if is_member and ClusterFile.read(self.file).founding != file.founding:
             raise ConfigurationError("a restore lies between this node and that cluster: join with an empty --data-dir")
@@ -296,7 +312,7 @@ class Certificates:
             self._sign_own(authority, file.identity.cluster, file.roots, file.founding)
 
     def _refound(self, origin: Origin) -> None:
-        """Give the node its first certificate of a restored cluster. `Registrar.found` then brings the log in line."""
+        """Write the first certificate of a node in a restored cluster. `Registrar.found` later updates the log."""
         from orbit_lite._backup.keys import Keys, with_keys  # noqa: PLC0415  (most nodes never need it)
 
         now, realm = int(time.time()), self._config.cluster_id
@@ -322,7 +338,13 @@ class Certificates:
         self._sign_own(authority, origin.realm or realm, roots, origin.founding)
 
     def _sign_own(self, authority: Authority, realm: str, roots: tuple[str, ...], founding: str) -> None:
-        """Write the node's cluster file. realm: the cluster's name in its certificates."""
+        """Issue the node's own certificate, and write it as the node's cluster file.
+
+        Args:
+            realm: the cluster's name in its certificates.
+            roots: the CA certificates that the node trusts.
+            founding: the founding id of a restored cluster, or "".
+        """
         authority.issue(
             replace(self._identity, cluster=realm),
             serial=draw_serial(),
@@ -335,7 +357,10 @@ class Certificates:
         ).write(self.file)
 
     def _renew_expired(self) -> None:
-        """Renew a certificate that expired while the node was down. If all nodes were down, no other could renew it."""
+        """Renew a certificate that expired while the node was down, by signing it with the node's copy of the CA.
+
+        If all nodes were down, no other node could renew it.
+        """
         file, now = ClusterFile.read(self.file), int(time.time())
         if file.expires > now:
             return
@@ -360,12 +385,15 @@ class Certificates:
 
 
 class Certification:
-    """Registrar, service and upkeep of one node, as one part of it."""
+    """The part of a node that issues certificates to other machines, and renews the node's own certificate.
+
+    Args:
+        changed: called in a thread after each change of the node's cluster file.
+    """
 
     def __init__(
         self, node: LocalNode, certificates: Certificates, consensus: RaftConsensus, *, changed: Callable[[], object]
     ) -> None:
-        """changed: called in a thread after each change of the node's cluster file."""
         self._consensus = consensus
         self._node = node
         self.registrar = Registrar(
@@ -395,7 +423,7 @@ class Certification:
         )
 
     def _start(self) -> None:
-        """Raises IoError, ConfigurationError for a damaged CA file."""
+        """Open the CA and start renewing. Raises IoError, or ConfigurationError for a damaged CA file."""
         self.registrar.open()
         self._upkeep.start()
 

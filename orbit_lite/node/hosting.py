@@ -58,12 +58,16 @@ __all__ = ["GrpcHosting", "Hosting", "make_pool", "make_protection"]
 _FOR_ALL = "/orbit.transactions.TransactionService/"
 #: Methods that call actors.
 _OF_ACTORS = ("/orbit.lite.Actors/", "/orbit.lite.TransactionPeer/TakePart")
-#: Seconds in which another node must give its verdict on an attempt.
+#: Seconds in which another node must give its verdict on the attempt of a suspect call; see `Probation`.
 _PATIENCE = 2.0
 
 
 def make_protection(config: NodeConfig, certificates: CertificateSource, check: Authenticate | None) -> Protection:
-    """Return the credentials and the guard of an event loop of the node. check: of bearer tokens."""
+    """Return the TLS credentials and the access guard for one event loop of the node.
+
+    Args:
+        check: authenticates bearer tokens.
+    """
     cluster, partners, patience = config.cluster_id, config.partners, config.drain_timeout
     return Protection(config.security, certificates, check, cluster=cluster, partners=partners, patience=patience)
 
@@ -83,7 +87,10 @@ def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
 
 
 def _share_of(config: ActorConfig, shards: int) -> ActorConfig:
-    """Return the settings of one shard. The cores are counted first, so that the shards divide those, too."""
+    """Return one shard's share of the node's actor settings.
+
+    An unset `subprocesses` first becomes the number of cores, so that the shards divide the cores, too.
+    """
     if shards > 1 and config.subprocesses is None:
         config = replace(config, subprocesses=usable_cores())
     return config.per_shard(shards)
@@ -96,10 +103,16 @@ def _running(members: Callable[[], Sequence[NodeView]]) -> list[NodeInfo]:
 
 
 class Hosting:
-    """The actors of one shard, on any network.
+    """Builds the actor system of one shard, and the parts that run it, on any kind of network.
 
-    shard: its id. peers, coordinators, ask_verdict: the ways to other nodes. count: the number of shards of its node.
-    system: runs the actors.
+    Args:
+        shard: the shard's id.
+        members: returns the members of the cluster.
+        peers: calls actors on other nodes.
+        coordinators: calls the transaction coordinators and participants on other nodes.
+        ask_verdict: asks another node for its verdict on the attempt of a suspect call; see `Probation`.
+        count: the number of shards of the node.
+        system: the class of the actor system.
     """
 
     def __init__(
@@ -166,9 +179,12 @@ class Hosting:
 
 
 class GrpcHosting(Hosting):
-    """The actors of one shard, with its connections to other nodes and its services.
+    """The `Hosting` of a real node: one shard's actors, with gRPC connections to other nodes and gRPC services.
 
-    has_directory: the node has a `directory`, which a shard's settings leave out. options: see `Hosting`.
+    Args:
+        has_directory: whether the node has a `directory`. A shard's copy of the settings leaves that out.
+        is_cut_off: returns whether the node has lost its lease, and cannot serve through other members either.
+        options: the other arguments of `Hosting`.
     """
 
     peers: PeerStreams
@@ -259,11 +275,17 @@ class GrpcHosting(Hosting):
         return self.actors.in_flight + self._connections.in_flight
 
     def _is_partner(self, node_id: NodeId) -> bool:
-        """Clusters that share one list of `partners` have their own members in it, too."""
+        """Return whether a node is in `partners`, and is not a member.
+
+        Clusters that share one list of `partners` have their own members in it, too.
+        """
         return node_id in self._config.partners and all(view.node.id != node_id for view in self._members())
 
     def _caller(self, guard: Guard) -> tuple[str, str]:
-        """Return the current client's name and rights. Those count only once no member would miss its outcomes."""
+        """Return the current client's name and rights, from which the ids of its transactions are derived.
+
+        The rights are "" while any member lacks such derived ids, because that member would not find the outcomes.
+        """
         name, rights = guard._client()
         is_early = rights and any(
             one.reachable and IDS_TAG not in one.node.capabilities.tags for one in self._members()
@@ -290,9 +312,9 @@ class GrpcHosting(Hosting):
         return self._server
 
     def _refuse_strangers(self, call: ServerCall[Any, Any]) -> None:
-        """Refuse callers that may not call this method, nodes of other clusters, and calls for other nodes.
+        """Refuse callers that may not call this method, nodes of other clusters, and calls meant for other nodes.
 
-        Other clusters may take part in transactions. Clients and Orbit-RS nodes name none, and are served.
+        Other clusters may take part in transactions. Clients and Orbit-RS nodes name no cluster, and are served.
         """
         if (guard := self._protection.guard) is not None:
             guard(call)
@@ -318,7 +340,7 @@ class GrpcHosting(Hosting):
         await self._coordination._wait_drained(limit)
 
     async def drain_server(self, limit: float) -> DrainResult | None:
-        """Let the server's last calls finish within `limit` seconds. Streams, as of reflection, get only a moment."""
+        """Let the server's last calls finish within `limit` seconds. Open streams get only a short grace period."""
         if self._server is None:
             return None
         timer = asyncio.get_running_loop().call_later(STREAM_GRACE, self._server._end_streams)

@@ -1,7 +1,7 @@
 """OrbitNode: combines all parts into one running member of a cluster.
 
 `OrbitNode._list_parts` lists the parts in the order in which they start; they drain and close in the opposite order.
-Those that the nodes of tests have, too, come from `Wiring`. All decisions are in the parts themselves.
+The parts that simulated nodes have, too, come from `Wiring`. All decisions are in the parts themselves.
 """
 
 from __future__ import annotations
@@ -104,6 +104,9 @@ class OrbitNode(LocalNode, ActorAccess):
 
     Args:
         config: all settings. Keyword arguments override single fields, as in `OrbitNode(port=0)`.
+        actors: classes and groups of jobs to host, and setup functions, as `serve --actors` takes them.
+        machines: by name, the state machines that the cluster replicates besides its directory. They need `raft=True`.
+        authenticate: returns the identity of a client that presents a token, or None. It must not block.
     """
 
     #: Knows the members, the types that they host, and where actors live.
@@ -135,18 +138,13 @@ class OrbitNode(LocalNode, ActorAccess):
         authenticate: Authenticate | None = None,
         **overrides: Any,
     ) -> None:
-        """actors: classes and groups of jobs to host, and setup functions, as `serve --actors` takes them.
-
-        machines: by name, the state machines that the cluster replicates besides its directory, with `raft=True`.
-        authenticate: returns the identity of a client that presents a token, or None; it must not block.
-        """
         config = _complete(config or NodeConfig(), overrides, has_machines=bool(machines))
         node_id = config.node_id or NodeId("".join(secrets.choice(_KEY_ALPHABET) for _ in range(_KEY_LENGTH)))
         need_threads("a node", 4 if config.raft else 1)  # for the watchdog; for the log, the records and other files
         self._one_start = OneStart(config)
         self.started_at = time.monotonic()
         self.certificates = Certificates(config, node_id)
-        #: The number of event loops that run the node's actors, and the object that runs all but this one.
+        #: The number of event loops that run the node's actors. `supervisor` runs all of them but this one.
         self.shards = shard_count(config.shards)
         actors = list(actors)
         setups = [cast(SetupFunction, entry) for entry in actors if is_setup(entry)]
@@ -216,7 +214,7 @@ class OrbitNode(LocalNode, ActorAccess):
             self.supervisor.tell_renewal()
 
     def _list_parts(self) -> Parts:
-        """Make the parts for operators, and list all parts in the order in which they start."""
+        """Make the parts for administration and diagnosis, and return all parts in the order in which they start."""
         wiring, protection = self._wiring, self.protection
         examiner = self._examiner = Examiner(self, wiring.membership.examine)
         containment = self._containment = Containment(
@@ -314,7 +312,10 @@ class OrbitNode(LocalNode, ActorAccess):
 
     @property
     def two_phase(self) -> TwoPhaseCommit:
-        """Transactions with databases, Orbit-RS and other clusters. Raises ConfigurationError without consensus."""
+        """The two-phase commit, for transactions with databases, Orbit-RS and other clusters.
+
+        Raises ConfigurationError for a node without consensus.
+        """
         if self._wiring.two_phase is None:
             raise ConfigurationError("a two-phase commit needs a log: start the node with data_dir")
         return self._wiring.two_phase
@@ -390,11 +391,11 @@ class OrbitNode(LocalNode, ActorAccess):
         return self._of_all_shards(chain(process_samples(), self._parts.samples()))
 
     def actor_samples(self) -> Iterator[Sample]:
-        """Yield at least the actors' metrics; cheaper than `samples`."""
+        """Yield the metrics of the actors, and perhaps others. This is cheaper than `samples`."""
         return self._of_all_shards(self.actors.samples())
 
     async def _ask_shards(self, name: str, *arguments: object) -> list[Any]:
-        """Return the answers of the shards from 1 on."""
+        """Run the query `name` on each shard from 1 on, and return their answers."""
         return [] if self.supervisor is None else await self.supervisor.query(name, *arguments)
 
     def _of_all_shards(self, own: Iterator[Sample]) -> Iterator[Sample]:
@@ -516,7 +517,7 @@ class OrbitNode(LocalNode, ActorAccess):
         await asyncio.shield(self._stopping)
 
     def request_stop(self) -> None:
-        """Let `serve_forever` return soon, but leave time to answer the call that asks for it."""
+        """Make `serve_forever` return soon. This returns at once, so the call that asks for the stop gets its reply."""
         self._stop_requested.set()
 
     async def _close(self) -> None:

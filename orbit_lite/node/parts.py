@@ -28,7 +28,14 @@ _log = logging.getLogger(__name__)
 @old_calls.step_result
 @dataclass(frozen=True, slots=True)
 class StepResult:
-    """How one part drained: seconds taken, and whether it ended by itself."""
+    """How one part of a node has drained.
+
+    Attributes:
+        part: the part's name.
+        seconds: how long its drain took.
+        completed: whether its drain ended without an error.
+        problem: the text of that error.
+    """
 
     part: str
     seconds: float
@@ -43,7 +50,13 @@ class StepResult:
 
 @dataclass(frozen=True, slots=True)
 class DrainReport:
-    """What a drain did: calls that finished in it, calls that were cancelled at its end, and every step."""
+    """The result of a node's drain.
+
+    Attributes:
+        finished_calls: the number of calls that finished during the drain.
+        cancelled_calls: the number of calls that were cancelled at its end.
+        steps: how each part has drained.
+    """
 
     finished_calls: int = 0
     cancelled_calls: int = 0
@@ -51,12 +64,12 @@ class DrainReport:
 
     @property
     def completed(self) -> bool:
-        """True when every step ended by itself and no call was cancelled."""
+        """Whether every part has drained without an error, and no call was cancelled."""
         return not self.cancelled_calls and all(step.completed for step in self.steps)
 
 
 class Parts:
-    """Runs all parts of a node as one."""
+    """A node's parts in their order, which start, drain and close together."""
 
     def __init__(self, *parts: Part) -> None:
         self._parts = parts
@@ -82,7 +95,8 @@ class Parts:
     async def drain(self, limit: float, *, without: Container[str] = ()) -> DrainReport:
         """Drain each part, within `limit` seconds in total. If a part fails, report it and continue with the next.
 
-        without: names of parts that are not drained.
+        Args:
+            without: the names of parts that are not drained.
         """
         deadline = time.monotonic() + limit
         finished = cancelled = 0

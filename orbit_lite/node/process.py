@@ -37,11 +37,11 @@ def process_samples() -> Iterator[Sample]:
 
 
 class OneStart:
-    """Decides which process may start a node that was made before a fork, by memory that forked processes share.
+    """Lets only one process start a node that was made before a fork. Forked processes share a flag in memory.
 
     A node with Raft has its files open from the beginning, and SQLite damages a database whose connection crosses a
-    fork. The copies of any other node have the same incarnation and call ids. If two of them ran, even one after the
-    other, the cluster would take the second one's changes for repeats of the first one's, and drop them.
+    fork. So only the parent may start it. The copies of any other node have the same incarnation and call ids. If two
+    copies ran, even one after the other, the cluster would take the second copy's changes for repeats, and drop them.
     """
 
     def __init__(self, config: NodeConfig) -> None:

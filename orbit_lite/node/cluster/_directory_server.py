@@ -21,17 +21,17 @@ __all__ = ["DirectoryServer", "connect", "place_of"]
 
 
 class DirectoryServer(Protocol):
-    """A client of the server. It dials at its first call."""
+    """A client of the etcd or PostgreSQL server that keeps the directory. It connects at its first call."""
 
     #: The cluster's keys.
     store: Store
 
     def store_for_thread(self) -> AbstractAsyncContextManager[Store]:
-        """Yield the cluster's keys for the event loop of another thread."""
+        """Return a context manager that gives a separate `Store` of the same keys, for another thread's event loop."""
         ...
 
     async def examine(self) -> Sequence[Contact]:
-        """Return how this node reaches each endpoint, where readiness alone does not tell."""
+        """Return the state of each endpoint of the server, for diagnosis. Empty if the node's readiness says it all."""
         ...
 
     async def close(self) -> None:

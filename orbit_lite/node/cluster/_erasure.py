@@ -32,17 +32,21 @@ _log = logging.getLogger("orbit_lite.node")
 _ERASED_FILE: Final = "erased"
 #: Seconds from one erasure to the next. Each member draws its own, so that they do not all work at once.
 _PERIOD: Final = 16 * 3600.0, 20 * 3600.0
-#: Seconds between two looks at the mark, and before the next attempt.
+#: Seconds between two checks of that file's age, and before a failed erasure is retried.
 _LOOK, _RETRY = 60.0, 3600.0
 #: Seconds between two entries that keep the clock of idle records running; see `RecordsMachine.advance_clock`.
 _TICK: Final = 4.0
-#: Seconds for such an entry, seconds for which others may hold the log back, and the pause between two attempts.
+#: Seconds to commit such an entry, seconds to wait for others that still need the log, and seconds between attempts.
 _STEP, _PATIENCE, _PAUSE = 3.0, 10.0, 0.25
 
 
 @dataclass(eq=False, repr=False)
 class Eraser:
-    """The erasures of one member. folder: its `data_dir`."""
+    """Erases deleted data from one member's files, daily and on request.
+
+    Attributes:
+        _folder: the member's `data_dir`.
+    """
 
     _folder: Path
     _consensus: RaftConsensus
@@ -57,14 +61,17 @@ class Eraser:
         self._tasks.spawn(self._run(), "erase deleted data")
 
     async def close(self) -> None:
-        """Give up the erasure that is under way, and make no more."""
+        """Abort the running erasure, and stop the daily erasures."""
         self._records._stop_erasing()
         await self._tasks.cancel()
 
     async def erase_now(self) -> str:
-        """Erase what was deleted before the call, and the answers of deleted actors. Return what prevented it, or "".
+        """Erase all data that was deleted before this call, and the saved answers of deleted actors.
 
-        The work goes on if the caller leaves.
+        The work goes on if the caller is cancelled.
+
+        Returns:
+            What prevented the erasure, or "" on success.
         """
         problem = "the node stops, or has failed: see its log"
 
@@ -101,7 +108,7 @@ class Eraser:
             (self._folder / _ERASED_FILE).touch()
 
     async def _expire_answers(self) -> None:
-        """Wait until the answers that are kept now have expired. They age only while entries are written."""
+        """Wait until all currently saved answers have expired. They age only while log entries are written."""
         records = self._records
         span = records.state.head.now_ms // SPAN_MS
         while records.state.oldest_span <= span:
@@ -151,6 +158,9 @@ class Eraser:
         return ""
 
     def _has_follower_before(self, index: int) -> bool:
-        """Return whether a follower that answers lacks this entry. Without it, it would need all records again."""
+        """Return whether a responsive follower still lacks the entry at `index`.
+
+        If the log dropped that entry, the follower would have to copy all records again.
+        """
         silence = self._consensus.core.config.election_timeout_min
         return any(one.match_index < index and one.silence < silence for one in self._consensus.status().followers)

@@ -1,13 +1,13 @@
-"""Keeps a node useful to its callers while its own copy of the log is of no use.
+"""Keeps a node useful to its callers while its own copy of the Raft log is unusable.
 
-Such a node must not host actors. It asks a healthy member where they live, and forwards every call. It still
+Such a node must not host actors. It asks a healthy member where each actor runs, and forwards every call. It still
 coordinates transactions. There are two causes:
 
-- It has *left consensus*: its disk is full, say, or it was removed. Its actors end after their running calls, whose
-  commits go through a healthy member. Only a restart ends this, and after a full disk the node asks for one when there
-  is room.
-- It is *behind*: it copies the state, or replays the log. It gives up its lease and its actors. This ends when it has
-  caught up. Only then does `Registration` ask for a new lease.
+- The node has *left consensus*: its disk is full, say, or it was removed. Its actors stop after their running calls,
+  whose commits go through a healthy member. Only a restart ends this state. After a full disk, the node asks for a
+  restart once there is room.
+- The node is *behind*: it copies the state, or replays the log. It gives up its lease and its actors. This state ends
+  when the node has caught up. Only then does `Registration` ask for a new lease.
 """
 
 from __future__ import annotations
@@ -49,18 +49,19 @@ _LAST_CALLS = 3.0
 _LEAVING = 10.0
 #: Seconds between two checks whether actors have ended here, or have got another home.
 _PAUSE = 0.1
-#: Seconds before the first look for room, which limits how often a node restarts, and between two looks at anything.
+#: Seconds before the first check for disk space, which limits how often a node restarts, and between later checks.
 _FIRST_LOOK, _LOOK = 5.0, 1.0
 #: Seconds for which a node that hears a leader may wait for the state or for entries, before it counts as behind.
 _MAX_DELAY = 0.5
-#: Bytes that count as room: the records are written in pieces of this size.
+#: Free bytes that count as enough disk space: the records are written in pieces of this size.
 _ROOM = 4 << 20
 
 
 class Fallback:
-    """The node's directory as its actors see it: the real one, unless the node has left consensus or is behind.
+    """Wraps a node's directory, and asks other members instead while the node has left consensus or is behind.
 
-    leave: ends the node's registration and its lease.
+    Args:
+        leave: ends the node's registration and its lease.
     """
 
     def __init__(
@@ -86,7 +87,7 @@ class Fallback:
         raft.consensus.on_failed(self._failed)
 
     def part(self, *services: Any) -> Part:
-        """Return the part of the node that ends before its directory does."""
+        """Return the node's part for the fallback, with these services. It must close before the directory does."""
         return Part("fallback", services=services, start=self._start, close=self._close)
 
     def _start(self) -> None:
@@ -101,7 +102,7 @@ class Fallback:
 
     @property
     def asks_others(self) -> bool:
-        """Whether the other members answer for this node, for either cause."""
+        """Whether other members answer for this node, because it has left consensus or is behind."""
         return self.is_on or self.is_behind
 
     async def _watch_lag(self, directory: ReplicatedDirectory) -> None:
@@ -147,7 +148,7 @@ class Fallback:
         return [url for node_id in others if (url := consensus.get_address(node_id) or known.get(node_id))]
 
     def check(self) -> bool:
-        """Return whether the node has left consensus. When that is news, begin to end its actors."""
+        """Return whether the node has left consensus. The first time that it has, start stopping its actors."""
         if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
             self.is_on = True
             asyncio.get_running_loop().call_soon(self._end_waits)  # one of them may be running
@@ -155,7 +156,7 @@ class Fallback:
         return self.is_on
 
     def check_others(self) -> bool:
-        """Do the same as `check`, but return `asks_others`."""
+        """Run `check`, and return whether other members answer for this node, also if it is only behind."""
         return self.check() or self.is_behind
 
     def _end_waits(self) -> None:
@@ -163,7 +164,7 @@ class Fallback:
             self._waiting.popitem()[0].cancel()
 
     async def from_own_log(self, answer: Awaitable[_Answer]) -> _Answer | None:
-        """Wait for this node's log, or return None once the other members answer for it."""
+        """Await an answer from this node's own log. Return None if the node switches to other members meanwhile."""
         task: Any = asyncio.current_task()
         self._waiting[task], cancels = None, task.cancelling()
         try:
@@ -287,7 +288,7 @@ class Fallback:
         return None
 
     async def unless_failed(self, ask: Callable[[], Awaitable[_Answer | None]]) -> _Answer | None:
-        """Return this node's own answer; None if the other members answer for it, before or meanwhile."""
+        """Return the result of `ask`, or None if other members answer for this node, before or after the call."""
         try:
             answer = None if self.check_others() else await ask()
         except OrbitError:
@@ -301,10 +302,10 @@ class Fallback:
 
 
 class _Log:
-    """The node's own log, or another member's while the others answer for the node."""
+    """Proposes entries through the node's own consensus, or through another member while the fallback is in use."""
 
     def __init__(self, raft: NodeConsensus, fallback: Fallback) -> None:
-        #: An entry that the other member had applied.
+        #: A log index that the other member had applied when it last answered.
         self.index = 0
         self._consensus = raft.consensus
         self._records = raft.records
@@ -323,7 +324,7 @@ class _Log:
 
 
 class FallbackJournal(HoldingJournal):
-    """A journal that still commits when the node has left consensus or is behind, and then lets another member read."""
+    """A journal that commits and reads through another member while this node has left consensus or is behind."""
 
     def __init__(self, raft: NodeConsensus, fallback: Fallback, **options: Any) -> None:
         self._fallback = fallback
@@ -367,7 +368,10 @@ class FallbackJournal(HoldingJournal):
         return await self._fallback.unless_failed(partial(super()._calls_at, at, limit))
 
     async def _only_here(self, ask: Callable[..., Awaitable[_Answer]], *arguments: object) -> _Answer:
-        """Ask for what only a node that hosts actors needs. Outside consensus, send the caller to another node."""
+        """Run a request that only the host of an actor makes, and so has no fallback.
+
+        If the node has left consensus, raise a retryable StoreFailed, which sends the caller to another node.
+        """
         try:
             if not self._fallback.check():
                 return await ask(*arguments)

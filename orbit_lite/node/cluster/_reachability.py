@@ -1,7 +1,7 @@
 """Finds out whether the other members reach a node at the address that it advertises.
 
-A node registers in etcd or PostgreSQL without any member calling it. Nor can it call itself to see: its address may
-lead to it only from its own container. So it asks a member to call back, as `doctor` does.
+A node registers in etcd or PostgreSQL without any member calling it. Calling itself would prove nothing, because its
+address may work only from its own container. So the node asks a member to call back, as `doctor` does.
 """
 
 from __future__ import annotations
@@ -18,17 +18,20 @@ from orbit_lite.node._local import LocalNode
 
 _log = logging.getLogger("orbit_lite.node")
 
-#: Seconds before a round of questions, and the same once the node has reported its problem.
+#: Seconds before each round of questions: normally, and once the node has reported that it is unreachable.
 _PAUSE: Final = 1.0
 _LONG_PAUSE: Final = 5.0
 #: Seconds for a member's answer.
 _PATIENCE: Final = 10.0
-#: Members that a round asks at most. The fault may be the first one's.
+#: The most members that a round asks. One is not enough, since the fault may be that member's.
 _WITNESSES: Final = 2
 
 
 class Reachability:
-    """Checks the node's address once in each lease: it may have lost the last one for being unreachable."""
+    """Checks that other members can call this node.
+
+    The check is repeated for each new lease, since the node may have lost its last lease for being unreachable.
+    """
 
     def __init__(self, node: LocalNode, directory: EtcdDirectory) -> None:
         #: Why the others cannot call this node; empty: they can, or nobody has tried.
@@ -37,7 +40,7 @@ class Reachability:
         self._directory = directory
 
     async def watch(self) -> NoReturn:
-        """Work until cancelled."""
+        """Check the node's address after each registration, and keep `problem` up to date, until cancelled."""
         session = self._directory.session
         checked_registration = 0
         suspicion = ""
@@ -60,13 +63,20 @@ class Reachability:
             suspicion = failure or ""
 
     def _witnesses(self) -> list[NodeInfo]:
-        """Return the members just before this node. In a large cluster, a member calls only those after itself."""
+        """Return the members to ask: those just before this node in the order of ids.
+
+        In a large cluster, a member calls only the members that come after itself.
+        """
         others = [view.node for view in self._directory.members() if view.is_active and not view.is_self]
         others.sort(key=lambda node: node.id < self._node.node_id)
         return others[-_WITNESSES:]
 
     async def _ask_round(self) -> str | None:
-        """Return why no witness reaches this node; empty: one does; None: none has said."""
+        """Ask a few members to call this node back.
+
+        Returns:
+            "" if a member reaches this node, the reason if those that have tried do not, or None if none has reported.
+        """
         name = str(self._node.node_id)
         failure = None
         for witness in self._witnesses():

@@ -1,7 +1,8 @@
-"""Lets a node give up its actors while it cannot save them, and another member can.
+"""Lets a node give up its actors while it cannot save them in the database, and another member can.
 
-If the database is down for all, moving actors helps nobody, and would cancel their running steps. So each member says
-in a tag whether it can save. A member that sees another's "no" tries a write, since an idle one would not know.
+If the database is down for all members, moving actors helps nobody, and would cancel their running steps. So each
+member says in a tag whether it can save. A member that sees another member's "no" tries a write itself, because an idle
+member would not notice an outage.
 """
 
 from __future__ import annotations
@@ -20,16 +21,20 @@ from orbit_lite.node.cluster.ports import Membership
 
 _log = logging.getLogger("orbit_lite.node")
 
-#: Seconds between two looks. The waits below count looks, so a blocked event loop does not use them up.
+#: Seconds between two checks. The waits below count checks, so a blocked event loop does not use them up.
 _LOOK: Final = 0.5
-#: Looks without an answer of the database after which the node says "no".
+#: Checks without an answer of the database after which the node says "no".
 _SILENT_LOOKS: Final = 3
-#: Looks in which the others would have said "no", too.
+#: Checks before the node gives up its actors. In a general outage, the others would have said "no" by then, too.
 _LONELY_LOOKS: Final = 10
 
 
 class SavingWatch:
-    """withhold: tells the cluster whether to keep actors away from this node."""
+    """Reports whether this node can save in the database, and gives up its actors if only other members can.
+
+    Args:
+        withhold: tells the cluster whether to keep actors away from this node.
+    """
 
     def __init__(
         self, node: LocalNode, membership: Membership, store: PostgresStore, withhold: Callable[[bool], None]
@@ -40,7 +45,7 @@ class SavingWatch:
         self._withhold = withhold
 
     async def run(self) -> NoReturn:
-        """Watch this node until cancelled."""
+        """Keep this node's tag up to date, and give up or take back its actors, until cancelled."""
         directory = self._membership.directory
         earlier_end = directory.lease_ends  # as it was when the node last changed its answer
         silent = 0
@@ -63,7 +68,10 @@ class SavingWatch:
                 self._withhold(True)
 
     async def second_others(self) -> NoReturn:
-        """Keep trying a write while any member cannot save, until cancelled."""
+        """Keep trying a write while any member says that it cannot save, so that this node notices an outage, too.
+
+        Runs until cancelled.
+        """
         directory = self._membership.directory
         while True:
             tags = [view.node.capabilities.tags for view in directory.members() if view.reachable]

@@ -33,13 +33,16 @@ _KEPT: Final = 600.0
 
 @dataclass(eq=False, repr=False)
 class Timekeeper:
-    """Keeps the readings of a node's clock up to date. `part` starts and stops it."""
+    """Reads the clocks of a few other members regularly, and gives the readings to the node's `Clock`.
+
+    `part` starts and stops it.
+    """
 
     _node_id: NodeId
     _clock: Clock
     _directory: Directory
     _pool: ConnectionPool
-    #: The addresses of those that this node leads. After an outage, the directory may not know them.
+    #: Returns the addresses of this node's Raft followers. After an outage, the directory may not know them.
     _followers: Callable[[], Mapping[NodeId, str]]
 
     def __post_init__(self) -> None:
@@ -62,7 +65,7 @@ class Timekeeper:
                         await self._directory.next_change()
 
     async def catch_up(self) -> None:
-        """Read the members' clocks until half of them are known, or the others have had their time to answer."""
+        """Wait until half of the peers' clocks have been read, or until the requests for them have timed out."""
         peers = self._peers()
         unknown = peers.keys() - self._answered
         if 2 * len(unknown) > len(peers):
@@ -71,14 +74,20 @@ class Timekeeper:
                 _, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
 
     def _peers(self) -> dict[NodeId, str]:
-        """Return the members that follow this one in the order of names, so that no node is asked by all."""
+        """Return the members to ask, with their URLs: the next few after this node in the order of ids.
+
+        This way no node is asked by all the others.
+        """
         up = {view.node.id: view.node.url for view in self._directory.members() if view.reachable}
         urls = {name: url for name, url in {**self._followers(), **up}.items() if url and name != self._node_id}
         chosen = sorted(urls, key=lambda name: (name not in up, name < self._node_id, name))[:_PEERS]
         return {name: urls[name] for name in chosen}
 
     async def _read(self, peers: Mapping[NodeId, str]) -> None:
-        """Read the clocks that are due: all of them after a step of ours, which the others may have made, too."""
+        """Read the peers' clocks whose readings are old.
+
+        After this node's clock has jumped, read all of them, because they may have jumped, too.
+        """
         now, base = asyncio.get_running_loop().time(), unix_ms() - monotonic_ms()
         since = math.inf if abs(base - self._own_base) > TOLERANCE_MS else now - _INTERVAL
         self._own_base = base
@@ -90,7 +99,7 @@ class Timekeeper:
         self._report()
 
     async def _ask(self, name: NodeId, url: str) -> None:
-        """Read a clock over a connection of its own, which no trace, breaker or waiting call concerns."""
+        """Read one member's clock over a separate connection, so that no trace, breaker or waiting call interferes."""
         try:
             async with asyncio.timeout(_PATIENCE), self._pool.reserve(url) as channel:
                 await channel.connect()

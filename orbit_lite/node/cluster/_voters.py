@@ -29,7 +29,11 @@ _STEP = 4.0
 
 
 def next_voter(voters: int, followers: Iterable[FollowerStatus]) -> NodeId | None:
-    """Return the learner that should vote next, or None. voters: how many there are, the leader included."""
+    """Return the learner to promote next, or None if no promotion would make the cluster safer now.
+
+    Args:
+        voters: the current number of voters, including the leader.
+    """
     wanted = 1 + voters % 2
     ready = [
         follower.node_id
@@ -45,10 +49,12 @@ class Voters:
     Two voters are no safer than one: the loss of either stops the cluster. So nodes are promoted in pairs, and the
     number of voters grows from one to three, five and seven. A cluster of one keeps running when a second node joins
     and leaves. Other nodes stay learners, which also host actors. Operators can promote any member.
+
+    Args:
+        may_vote: returns whether a node was admitted as a voter.
     """
 
     def __init__(self, consensus: RaftConsensus, *, may_vote: Callable[[NodeId], bool]) -> None:
-        """may_vote: whether a node was admitted as a voter."""
         self._consensus = consensus
         self._may_vote = may_vote
         self._tasks = Tasks()
@@ -73,7 +79,10 @@ class Voters:
         return max(wanted - voters, 0)
 
     def why_no_vote(self, node_id: NodeId) -> str:
-        """Return what keeps a learner from a vote that the cluster needs. Only the leader knows whether it keeps up."""
+        """Return why a learner is not promoted although the cluster needs another voter, or "".
+
+        Only the leader knows whether the learner keeps up with the log.
+        """
         if not self._may_vote(node_id):
             return f"{node_id} has no certificate with the role voter"
         return self._reasons.get(node_id, "")

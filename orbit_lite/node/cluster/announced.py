@@ -36,7 +36,7 @@ _LEAVE = 0.5
 
 
 class AnnouncedMembership(Membership):
-    """See `Membership`."""
+    """The `Membership` of a node without Raft or `directory`: nodes announce themselves to each other."""
 
     agrees_on_homes = False
     directory: AnnouncedDirectory
@@ -65,7 +65,7 @@ class AnnouncedMembership(Membership):
         return Part("announcements", start=self._join, drain=self._retreat, share=0.2, close=self._leave)
 
     def facts(self, facts: Facts) -> Facts:
-        """See `Membership`."""
+        """Return the readiness facts, with the reason why the other nodes refuse this node, if they do."""
         return replace(facts, refusal=self._announcer.refusal)
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:

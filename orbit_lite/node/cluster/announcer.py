@@ -52,11 +52,16 @@ _QUESTION = 1.5
 
 @dataclass(eq=False, repr=False)
 class Announcer:
-    """One announcing task per peer endpoint.
+    """Announces this node to each of its peers regularly, with one task per peer, and records their answers.
 
-    describe: returns the node's current Announcement. interval: seconds between two announcements to one peer, jittered
-    by a tenth. changed: called with each node that joins, or whose actor types change. gone: called with each node that
-    we drop. Call `start`, then `announce_now` whenever the status changes, then `close`.
+    Call `start`, then `announce_now` whenever the node's status changes, then `close`.
+
+    Attributes:
+        describe: returns the node's current Announcement.
+        table: the table of members, into which the answers go.
+        interval: seconds between two announcements to one peer, jittered by a tenth.
+        changed: called with each node that joins, or whose actor types change.
+        gone: called with each node that is dropped because it does not answer.
     """
 
     describe: Callable[[], Announcement]
@@ -76,9 +81,10 @@ class Announcer:
     # ------------------------------------------------------------ peers
 
     async def start(self, seeds: Iterable[str], *, timeout: float) -> None:
-        """Start announcing, and return when we have notified all nodes that the seeds know.
+        """Start announcing, and return once all nodes that the seeds know have been notified.
 
-        timeout: return after this many seconds in any case; seeds that did not answer are retried later.
+        Args:
+            timeout: return after this many seconds in any case. Seeds that did not answer are retried later.
         """
         for endpoint in seeds:
             self.add(endpoint, is_seed=True)
@@ -206,9 +212,14 @@ class Announcer:
     # ------------------------------------------------------------ who somebody is
 
     async def hear(self, announcement: Announcement, *, host: str = "") -> None:
-        """Admit a node that has announced itself, once its address has answered. host: the caller's host.
+        """Admit a node that has announced itself, once its address has answered.
 
-        Raises ClusterError when the node is not who it claims to be, OverloadedError when too many nodes come at once.
+        Args:
+            host: the caller's host, for the limit on concurrent checks.
+
+        Raises:
+            ClusterError: the node is not who it claims to be.
+            OverloadedError: too many nodes are announced from that host at once.
         """
         node, incarnation = announcement.node, announcement.incarnation
         own = self.describe()
@@ -250,7 +261,7 @@ class Announcer:
                 del self._checks[host]
 
     async def _identify(self, url: str) -> Announcement | None:
-        """Return who answers there; None if it is not a node of this cluster."""
+        """Ask the node at a URL to describe itself. Return None if no node of this cluster answers."""
         client = AdminClient(self.pool.channel(url, retry=False))
         answer: Announcement | None
         try:
@@ -295,7 +306,12 @@ class Announcer:
 class _Peer:
     """An endpoint to which this node announces itself.
 
-    node_id: the node that answered there last; failures: failed attempts since then. refusal: why it refuses us.
+    Attributes:
+        is_told: set once the first announcement has been attempted.
+        has_news: set to trigger an announcement before the interval is over.
+        node_id: the node that answered there last.
+        failures: the number of failed attempts since that answer.
+        refusal: why the peer refuses this node, or "".
     """
 
     endpoint: str

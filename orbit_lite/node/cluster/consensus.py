@@ -62,14 +62,18 @@ _log = logging.getLogger("orbit_lite.node")
 #: Seconds that a stopping leader waits until another node leads.
 _HAND_OVER = 1.0
 
-#: So many actors of an entry are looked up; more probably live on all members.
+#: The most actors of one entry whose nodes are looked up. More actors than that probably span all members.
 _FEW = 8
 
 
 class ReplicatedState:
-    """The state machines that every log has, whether or not this node uses them: other members may write to them.
+    """The built-in state machines of a node's Raft log: directory, records, commit decisions and restores.
 
-    The caller sets `consensus`, which applies the log to `machines`. transport: None if the log is simulated.
+    A node has all of them even if it uses only some, because other members may write to them.
+
+    Attributes:
+        consensus: applies the log to `machines`. The caller sets it.
+        transport: None if the log is simulated.
     """
 
     consensus: RaftConsensus
@@ -99,7 +103,10 @@ class ReplicatedState:
         return self.restores.is_paused or self.consensus.applied_index < self._opened_at
 
     def _last_held_call(self) -> int | None:
-        """Return a number after which no call is a restored one; None unless paused. It is higher after a restart."""
+        """While a restore pauses scheduled calls, return an upper bound on the numbers of the restored calls.
+
+        Return None if no pause is known. After a restart, the bound may be higher.
+        """
         if not self.restores.is_paused or self.consensus.applied_index < self._opened_at:
             return None
         if self._restored_calls is None:  # the restore came in a snapshot
@@ -120,7 +127,10 @@ class ReplicatedState:
 
 
 def _check_folder(folder: Path, config: NodeConfig) -> str:
-    """See `check_data_dir`. Raises ConfigurationError if the log is gone, and no setting names a cluster."""
+    """Check the node's data folder with `check_data_dir`, and return its description of any damage.
+
+    Raises ConfigurationError if the log is gone, and no setting names a cluster.
+    """
     try:
         return check_data_dir(folder, is_joining=bool(config.join))
     except StoreCorrupt as error:
@@ -135,7 +145,10 @@ class NodeConsensus(ReplicatedState):
     transport: GrpcRaftTransport
 
     def __init__(self, node: LocalNode, certificates: SecurityRecord, machines: StateMachines) -> None:
-        """Open the node's store. Its configuration comes from `identified`. Raises StoreLocked, StoreCorrupt."""
+        """Open the node's store. Raises StoreLocked, StoreCorrupt.
+
+        The node's configuration must have its `node_id` and `data_dir` filled in by `identified`.
+        """
         node_id, config = node.node_id, node.config
         if config.data_dir is None:
             raise InternalError("a node that takes part in consensus needs a place for its log")
@@ -225,7 +238,7 @@ class NodeConsensus(ReplicatedState):
             _log.warning("%s", warning)
 
     def _notify_homes(self, actors: Sequence[str]) -> None:
-        """On the leader, send a commit at once to the nodes of these locked actors."""
+        """On the leader, send a commit at once to the nodes of these actors, which a transaction has locked."""
         consensus = self.consensus
         if not consensus.is_leader():
             return
@@ -288,7 +301,7 @@ class NodeConsensus(ReplicatedState):
             _log.warning("%s is removed, but its certificate still counts: `orbit-lite cert revoke`: %s", name, error)
 
     def warnings(self) -> tuple[str, ...]:
-        """Also warn while the cluster has too few voters."""
+        """Return the warnings about paused scheduled calls, missing voters and stalled members."""
         return *super().warnings(), *self._voters.warnings()
 
     def standing(self) -> ConsensusFacts:

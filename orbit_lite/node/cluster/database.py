@@ -1,4 +1,8 @@
-"""The records of a node's durable actors in the database that `state` names. Needs the extra `postgres`."""
+"""Keeps the records of a node's durable actors in the PostgreSQL database that `state` names.
+
+It needs the extra `postgres`. A *stranger* here is a node that uses the same schema, but is not a member of this node's
+cluster.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,7 @@ _CHECK_INTERVAL: Final = 1.0
 _FAREWELL: Final = 1.0
 #: The lifetime of the lease's row, as a share of `lease_duration`.
 _TTL: Final = 2 / 3
-#: So many renewals by strangers prove another cluster. One may come from a member that has just left.
+#: Renewals by strangers that prove that another cluster runs. One renewal may come from a member that has just left.
 _PROOF: Final = 2
 _CREATE: Final = """
 CREATE TABLE IF NOT EXISTS $schema.lease (
@@ -61,7 +65,10 @@ WHERE until_ms <= {NOW_MS} + :left_ms::BIGINT
 
 
 class PostgresStorage(Storage):
-    """See `Storage`. Every node writes its own entries, and delivers a share of the scheduled calls."""
+    """The `Storage` of records in PostgreSQL.
+
+    Every node writes its own changes to the database, and delivers a share of the scheduled calls.
+    """
 
     def __init__(self, node: LocalNode, raft: ReplicatedState | None, membership: Membership, url: str) -> None:
         try:
@@ -102,11 +109,14 @@ class PostgresStorage(Storage):
 
     @property
     def problem(self) -> str:
-        """See `Storage`."""
+        """Why the node cannot use the database, or "" if it can."""
         return self._store.problem
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
-        """See `Log`. Refuse if two nodes may run an actor: one of them would answer from stale state."""
+        """Apply an entry to the database, and return the reply. This implements `Log`.
+
+        Raises ConfigurationError if two nodes could run the same actor, since one would answer from stale state.
+        """
         if not self._membership.agrees_on_homes and len(self._membership.directory.members()) > 1:
             raise ConfigurationError(
                 "several nodes with durable actors must agree on where each one lives, which seed nodes do not: "
@@ -116,7 +126,7 @@ class PostgresStorage(Storage):
         return await self._store.propose(machine, data, version=version)
 
     def is_left_to_stranger(self, schedule: str) -> bool:
-        """See `Storage`."""
+        """Return whether a node of another cluster in the same database starts the runs of this schedule."""
         return self._store.presence.is_left_to_stranger(schedule)
 
     @property
@@ -145,7 +155,12 @@ class PostgresStorage(Storage):
         return any(not view.is_self and _name(view.node) == profile.name for view in members)
 
     async def _check_members(self) -> None:
-        """Raise MachineMissing if a running member cannot use the tables for rows; other OrbitErrors if in doubt."""
+        """Check that every running member can use the tables for rows.
+
+        Raises:
+            MachineMissing: a member cannot use them.
+            OrbitError: the members are not known for certain.
+        """
         directory = self._membership.directory
         await directory.refresh()
         if directory.permit() is None:
@@ -155,7 +170,10 @@ class PostgresStorage(Storage):
                 raise MachineMissing(f"{view.node.id} runs an older release, or has no `state`: upgrade it")
 
     async def _start(self) -> None:
-        """Raises ConfigurationError if the database refuses the node. While it is down, the node is not ready."""
+        """Open the database, and keep trying in the background while it is down. The node is not ready meanwhile.
+
+        Raises ConfigurationError if the database refuses the node.
+        """
         if self._raft is not None:
             self._database.identity = self._raft.records.state.head.moved_to
         try:
@@ -168,7 +186,10 @@ class PostgresStorage(Storage):
         self._tasks.spawn(self._run(), "database")
 
     async def _check_schema(self) -> None:
-        """Raise ConfigurationError if the schema is past `compatible_with`; StateUnavailable."""
+        """Raise ConfigurationError if the schema is newer than `compatible_with` allows.
+
+        Raises StateUnavailable if the database is down.
+        """
         await self._database.read_clock()
         release = self._node.config.compatible_with
         if self._database.version > allowed_version("schema", VERSION, release):
@@ -185,7 +206,7 @@ class PostgresStorage(Storage):
             self._store.waits = f"the records of the Raft log, if any, are moving to {self._database}"
             await raft.consensus.read()
             await move_records(self._database, raft.consensus, raft.records, f"raft {raft.consensus.founding}")
-        await self._upkeep.look()  # no call is made before the node knows whose it is
+        await self._upkeep.look()  # deliver no scheduled call before the node knows which calls are its share
         self._store.waits = ""
 
     async def _run(self) -> None:
@@ -219,7 +240,10 @@ class PostgresStorage(Storage):
         self._tasks.spawn(self._node.actors._read_again(list(map(actor_from_text, actors))), "end stale activations")
 
     async def _follow_failovers(self) -> None:
-        """Let all durable actors read their records again on a new server. Else reads could show lost changes."""
+        """After each failover or restart of the database, make all durable actors read their records again.
+
+        Otherwise reads could show changes that the database has lost.
+        """
         while await self._database.has_new_server.wait():
             self._database.has_new_server.clear()
             _log.warning("%s has a new server, or has restarted: durable actors read their state again", self._database)
@@ -232,9 +256,11 @@ class PostgresStorage(Storage):
                 await self._node.actors._read_again(await self._node.actors.references(actor_type.name))
 
     async def _follow_strangers(self) -> None:
-        """Let running steps learn that a stranger has stopped their runs, or has taken them over from a silent node.
+        """Notice changes by *strangers*, which are nodes of other clusters that use the same schema.
 
-        Once the last stranger has gone, all durable actors read their records again. Else old reads would outlast it.
+        While there are strangers, running steps learn whether a stranger has stopped their runs, or has taken them over
+        from a silent node. Once the last stranger has left, all durable actors read their records again, so that none
+        keeps a state that a stranger has changed.
         """
         presence = self._store.presence
         departures = presence.departures
@@ -256,7 +282,7 @@ class PostgresStorage(Storage):
             await self._database.close()
 
     async def _leave(self) -> None:
-        """Delete the node's row, so that strangers take up its work at once."""
+        """Delete this node's presence row, so that other clusters in the schema take over its work at once."""
         presence = self._store.presence
         if presence.has_row and not self._store.problem:
             with suppress(OrbitError, TimeoutError):  # the row expires
@@ -265,11 +291,14 @@ class PostgresStorage(Storage):
 
 
 class SchemaLease:
-    """Stops a node whose schema is in use by nodes on another etcd: both clusters would run the same actors.
+    """Refuses to start a node whose schema is in use by nodes with another directory.
 
-    One row names a member, and its directory. All members renew it, so it expires only after the whole cluster has
-    stopped, and a move to another etcd needs no command. It is checked only at the start, and never stops a running
-    node. url: the URL of the node's etcd.
+    Both clusters would run the same actors. One row in the database names a member, and its directory. All members
+    renew the row, so it expires only after the whole cluster has stopped, and a move to another directory needs no
+    command. The row is checked only at the start, and never stops a running node.
+
+    Args:
+        url: the URL of the node's directory.
     """
 
     def __init__(self, node: LocalNode, directory: Directory, url: str, database: Database) -> None:
@@ -284,7 +313,12 @@ class SchemaLease:
         self._seen: set[int] = set()
 
     async def join(self) -> None:
-        """Take or share the lease. Raises ConfigurationError if another cluster runs; else StateUnavailable."""
+        """Take the lease, or share it with the other members of this node's cluster.
+
+        Raises:
+            ConfigurationError: another cluster is running in the schema.
+            StateUnavailable: the database is down, or another cluster may still be running. Try again.
+        """
         if self.is_joined:
             return
         run = self._database.reader.run

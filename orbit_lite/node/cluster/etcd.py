@@ -38,12 +38,17 @@ _log = logging.getLogger("orbit_lite.node")
 
 #: Seconds between two attempts to reach the Raft group.
 _RETRY = 0.2
-#: Most members of a cluster in which stuck nodes report.
+#: The largest cluster, in members, in which a node with a blocked event loop reports that to the others.
 _MOST_CONTACTS = 16
 
 
 class EtcdMembership(Membership):
-    """See `Membership`; also the `Host` of its directory. identity: returns `Storage.identity`."""
+    """The `Membership` of a node whose directory is in etcd or PostgreSQL. It is also that directory's `Host`.
+
+    Args:
+        url: the value of the setting `directory`.
+        identity: returns the text that identifies the node's records; see `Storage.identity`.
+    """
 
     directory: EtcdDirectory
 
@@ -89,9 +94,10 @@ class EtcdMembership(Membership):
     # ------------------------------------------------------------ Membership
 
     def facts(self, facts: Facts) -> Facts:
-        """See `Membership`. A node that was ready stays so while a partition is rebuilt, since all others serve.
+        """Return the readiness facts, with the node's lease and any problem of its directory.
 
-        For the same reason, partitions that get no owner cost only the readiness of the node that should assign them.
+        A node that was ready stays ready while a partition is rebuilt, since all other partitions serve. For the same
+        reason, partitions that get no owner cost only the readiness of the node that should assign them.
         """
         directory, session = self.directory, self.directory.session
         has_lease = directory.permit() is not None
@@ -107,17 +113,20 @@ class EtcdMembership(Membership):
         return self.directory.session.lease.is_lost
 
     def tell(self) -> None:
-        """Register this node's present types."""
+        """Register this node's current actor types and tags in the directory."""
         self.directory.session.announce()
 
     def stuck_contacts(self) -> Sequence[str]:
-        """See `Membership`. Each member must get the report itself, so a large cluster gets none."""
+        """Return the URLs of the other members, to which this node reports a blocked event loop.
+
+        Each member must get the report itself, so in a large cluster the list is empty.
+        """
         members = self.directory.session.view.live.copy().values()
         others = [member.info.url for member in members if member.info.id != self._node.node_id]
         return others if len(others) < _MOST_CONTACTS else ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the seeds, whose addresses count for nodes that do not register."""
+        """Replace the seed nodes, whose addresses are used for nodes that do not register."""
         self.directory.seeds = {**self._node.config.partners, **seeds}
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
@@ -199,7 +208,10 @@ class _RaftClaim:
 
     @property
     def waits(self) -> str:
-        """Why the node may not host actors. Without its Raft group it would keep actors whose state it cannot save."""
+        """Why the node may not host actors, or "" if it may.
+
+        A node that has lost its Raft group must not host actors, because it could not save their state.
+        """
         lost = "" if self.directory.has_lease else str(self.directory.failure or "it has lost its Raft group")
         return self._waits or lost
 

@@ -1,4 +1,4 @@
-"""What a node needs from its kind of directory, and from the place of its records. `Wiring` chooses them."""
+"""The two interfaces behind which a node's directory and the storage of its records vary. `Wiring` picks both."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ __all__ = ["Membership", "Storage"]
 
 
 class Membership(Protocol):
-    """A kind of directory, with the parts that keep it up to date."""
+    """How a node belongs to its cluster: its directory, and the parts that keep the directory up to date."""
 
     directory: Directory
     #: Parts that start before the node's actors, and stop after them.
@@ -31,14 +31,14 @@ class Membership(Protocol):
 
     @property
     def presence(self) -> Part:
-        """The part that drains before any work ends: the cluster then places no more actors here."""
+        """The part that announces a drain before any work is stopped, so that no more actors are placed here."""
         return Part("announcements", drain=self._retreat)
 
     async def _retreat(self, limit: float) -> None:
         self.tell_drain()
 
     def tell_drain(self) -> None:
-        """Let the cluster place no more actors on this node, which drains."""
+        """Announce that this node drains, so that the cluster places no more actors on it."""
         self._node._claims_its_actors = False
         self.tell()
 
@@ -48,7 +48,7 @@ class Membership(Protocol):
         return False
 
     def facts(self, facts: Facts) -> Facts:
-        """Return the facts, with what the directory knows about the node's readiness."""
+        """Return a copy of the node's readiness facts, completed with what the directory knows."""
 
     def tell(self) -> None:
         """Notify the other nodes that this node's actor types have changed."""
@@ -57,36 +57,45 @@ class Membership(Protocol):
         """Admit a node that announces itself from this host. Raises OrbitError when it cannot be a member."""
 
     async def examine(self) -> Sequence[Contact]:
-        """Return how this node reaches the servers that keep the directory."""
+        """Return the state of this node's connection to each server that keeps the directory, for diagnosis."""
         return ()
 
     def stuck_contacts(self) -> Sequence[str]:
-        """Return the URLs that take this node's report of a stuck loop. Any thread may call this."""
+        """Return the URLs of the members to which this node reports a blocked event loop. Any thread may call this."""
         return ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the nodes that the configuration names."""
+        """Replace the seed nodes, as after a reload of the configuration."""
 
 
 class Storage(Protocol):
-    """A place for the records of durable actors. part: opens and closes it."""
+    """The place where a node keeps the records of durable actors: memory, the Raft log, or PostgreSQL.
+
+    Attributes:
+        store: reads the saved records.
+        part: opens and closes the storage.
+        records: the journal through which actors commit their changes.
+    """
 
     store: Store
     part: Part
     records: Journal
-    #: Most seconds between two looks for due calls: somebody may have set the clock.
+    #: Maximum seconds between two checks for due scheduled calls. It is limited because the clock may be reset.
     poll_interval: float = 60.0
-    #: None unless the records are in one.
+    #: The database that holds the records, or None if they are not in a database.
     database: Database | None = None
 
     @property
     def identity(self) -> str | None:
-        """Distinguishes these records from other clusters'. Empty: not known yet. None: they are not durable."""
+        """A text that distinguishes these records from those of other clusters.
+
+        It is empty while it is not known yet, and None if the records are not durable.
+        """
         return None
 
     @property
     def problem(self) -> str:
-        """Why the node cannot use the records; empty: it can."""
+        """Why the node cannot use the records, or "" if it can."""
         return ""
 
     def leads(self) -> bool:

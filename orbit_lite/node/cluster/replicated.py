@@ -34,13 +34,13 @@ _LONGEST_TICK = 1.0
 
 
 def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]:
-    """Return the running members, each with its `DIRECTORY_TAG`. Members that use this directory have none."""
+    """Return the id and `DIRECTORY_TAG` of each running member. The tag is None if the member uses Raft's directory."""
     running = (record.info for record in machine.nodes.values() if record.info.status is not NodeStatus.STOPPED)
     return [(info.id, info.capabilities.tags.get(DIRECTORY_TAG)) for info in running]
 
 
 class ReplicatedMembership(Membership):
-    """See `Membership`."""
+    """The `Membership` of a node whose directory is a state machine in the Raft log."""
 
     directory: ReplicatedDirectory
 
@@ -78,11 +78,11 @@ class ReplicatedMembership(Membership):
 
     @property
     def presence(self) -> Part:
-        """See `Membership`. The node registers only now that its actors can run."""
+        """The part that registers the node once its actors can run, and that announces a drain."""
         return Part("announcements", start=self.directory._may_register.set, drain=self._retreat)
 
     def facts(self, facts: Facts) -> Facts:
-        """See `Membership`."""
+        """Return the readiness facts, with whether the node has a lease, and why it was superseded, if it was."""
         return replace(facts, superseded=str(self.directory.failure or ""), has_lease=self.directory.has_lease)
 
     @property
@@ -103,7 +103,7 @@ class ReplicatedMembership(Membership):
         return withholding(node._listed_info, durable)
 
     def stuck_contacts(self) -> Sequence[str]:
-        """See `Membership`: the other voters."""
+        """Return the URLs of the other voters, to which this node reports a blocked event loop."""
         voters = self._consensus.core.configuration.voters if self._consensus.is_running else ()
         return [address for node_id, address in self._addresses().items() if node_id in voters]
 

@@ -43,14 +43,23 @@ _NO_LOG = (
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """What a test gives to each start of a node: its records, and Unix milliseconds by a clock that nobody sets."""
+    """The records and the clock that a test keeps across the restarts of a node.
+
+    Attributes:
+        machine: holds the records.
+        now: returns Unix milliseconds, by a clock that is never reset.
+    """
 
     machine: RecordsMachine
     now: Callable[[], int]
 
 
 class MemoryStorage(Storage):
-    """See `Storage`. The records live as long as this node or `memory`, and only as long as the node is alone."""
+    """The `Storage` of records in memory. It refuses to save once the node has other members.
+
+    Args:
+        memory: records that outlast the node. With None, the records are lost when the node stops.
+    """
 
     def __init__(self, node: LocalNode, directory: Directory, memory: Memory | None) -> None:
         self._directory = directory
@@ -73,7 +82,7 @@ class MemoryStorage(Storage):
         self.part = Part("records", start=self._warn_of_durable_types, drain=self.records.drain, close=self._close)
 
     def _warn_of_durable_types(self) -> None:
-        """Say once that the node has durable classes, and no place for them that outlasts it."""
+        """Warn once if the node hosts durable actor classes, whose state would be lost or refused."""
         if self._has_warned or not self._is_own or self._is_refused:
             return
         hosted = filter(None, map(self._registry.get, self._registry.types))
@@ -110,7 +119,7 @@ class MemoryStorage(Storage):
 
 
 class RaftStorage(Storage):
-    """See `Storage`. Each member has all records, and the leader does the background work."""
+    """The `Storage` of records in the Raft log. Each member has all records; the leader does the background work."""
 
     def __init__(self, node: LocalNode, raft: ReplicatedState, fallback: Fallback | None) -> None:
         self._raft = raft

@@ -1,12 +1,12 @@
-"""Refuses the start of a known node without its state.
+"""Refuses to start a known node without its state, as happens in the wrong folder or with a forgotten flag.
 
-The machine notes where its nodes keep their state, to catch a start in the wrong folder or without a flag.
-Either mistake would serve empty actors at the address that clients know. A node is recognised by its port and its name;
-one without a name by its port and its actor modules. The notes lie beside the bookmarks, and hold no secrets. A note
-counts only while its folder has that node's log, so deleting or moving a folder starts afresh.
+Either mistake would serve empty actors at the address that clients know. So each node leaves a *note* on its machine,
+which says where it keeps its state. A node is recognised by its port and its name, or without a name by its port and
+its actor modules. The notes are files next to the bookmarks, and hold no secrets. A note counts only while its folder
+has that node's log, so a node whose folder was deleted or moved starts afresh.
 
-The node of a project, such as Django's, is recognised by the project alone. The name of its note's file ends with a
-hash of the project. Such a node also leaves a note if its state is in a database.
+The node of a project, such as a Django project, is recognised by the project alone. The name of its note's file ends
+with a hash of the project. Such a node also leaves a note if its state is in a database.
 """
 
 from __future__ import annotations
@@ -34,7 +34,13 @@ _log = logging.getLogger("orbit_lite.node")
 
 @dataclass(frozen=True, slots=True)
 class _Note:
-    """Where a node keeps its state. A note without a `node_id` has the URL of a database as its `folder`."""
+    """A record of where a node on this machine keeps its state.
+
+    Attributes:
+        folder: the node's data folder, or the URL of a database.
+        node_id: empty if `folder` is the URL of a database.
+        modules: the node's actor modules, sorted.
+    """
 
     folder: str
     node_id: str
@@ -46,13 +52,17 @@ class _Note:
         return not self.node_id
 
     def may_mean(self, config: NodeConfig, given: Path | None) -> bool:
-        """Return whether a start names no other cluster or folder. given: the user's relative `data_dir`, if any."""
+        """Return whether a start could mean this note's state, because it names no other cluster or folder.
+
+        Args:
+            given: the relative `data_dir` that the user has chosen, if any.
+        """
         tail = () if given is None else tuple(part for part in given.parts if part != "..")
         parts = Path(self.folder).parts
         return config.cluster_id in (self.cluster_id, "default") and parts[len(parts) - len(tail) :] == tail
 
     def describes(self, config: NodeConfig) -> bool:
-        """Return whether a configuration with the same port means this node, though it may lack a flag."""
+        """Return whether a configuration with the same port is for this note's node, judged by its id or modules."""
         if config.node_id is not None:
             return str(config.node_id) == self.node_id
         return bool(self.modules) and sorted(config.actor_modules) == self.modules
@@ -61,8 +71,10 @@ class _Note:
 def check_folder(config: NodeConfig) -> None:
     """Raise ConfigurationError if a node that has state elsewhere would found a cluster, or serve from memory.
 
-    config: after `with_raft`, before `identified`. An absolute `data_dir` is taken at its word, and so is a relative
-    one that differs from the remembered folder by more than the working folder.
+    An absolute `data_dir` is always accepted. So is a relative one that is not the end of the remembered path.
+
+    Args:
+        config: the settings after `with_raft`, and before `identified`.
     """
     given = config.data_dir
     has_no_own_state = config.directory and config.state and not config.raft
@@ -97,7 +109,13 @@ def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
 
 
 def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Path | None) -> None:
-    """Raise ConfigurationError if a note for the node's port describes it. pattern: for the rest of the file's name."""
+    """Raise ConfigurationError if a note for the node's port says that this node has its state elsewhere.
+
+    Args:
+        pattern: a glob for the rest of the note's file name, after the port.
+        folder: the empty folder that the node would use, if any.
+        given: the relative `data_dir` that the user has chosen, if any.
+    """
     for note in _notes(f"{config.port}-{pattern}"):
         if note.describes(config) and note.may_mean(config, given):
             subject = f"node {note.node_id} at port {config.port}"
@@ -105,11 +123,12 @@ def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Pa
 
 
 def _refusal(subject: str, note: _Note, config: NodeConfig, folder: Path | None, override: str) -> ConfigurationError:
-    """Return the error for a start without a note's state.
+    """Return the error for a node that would start without the state that its note names.
 
     Args:
+        subject: how the message names the node.
         folder: the empty folder that the node would use, if any.
-        override: how a node without a folder starts afresh.
+        override: the advice on how to start afresh, for a node without a folder.
     """
     mistake = "start without it"
     if folder is not None:
@@ -124,13 +143,17 @@ def _refusal(subject: str, note: _Note, config: NodeConfig, folder: Path | None,
 
 
 def remember_folder(config: NodeConfig) -> None:
-    """Note the folder of a node that has started. config: after `identified`. A failure is only logged."""
+    """Write a note with the data folder of a node that has started. A failure is only logged.
+
+    Args:
+        config: the settings after `identified`.
+    """
     if config.port:
         _remember_folder(config, "")
 
 
 def remember_project(config: NodeConfig, project: str) -> None:
-    """Note the folder and the database of a project's node; see `remember_folder`."""
+    """Write notes with the data folder and the database of a project's node. A failure is only logged."""
     suffix = f"-{_hash(project)}"
     if config.raft:
         _remember_folder(config, suffix)
@@ -147,10 +170,14 @@ def _remember_folder(config: NodeConfig, suffix: str) -> None:
 
 
 def _write(note: _Note, name: str, suffix: str, home: Path) -> None:
-    """Replace the note with a name, whatever its suffix was. home: the folder in which the node works."""
+    """Write a note to the file `name + suffix`, and delete the notes with the same name and other suffixes.
+
+    Args:
+        home: the folder in which the node works. A node in a temporary folder leaves no permanent note.
+    """
     try:
         if _is_temporary(home) and not _is_temporary(_place()):
-            return  # a test's, which the next test does not mean
+            return  # a test's node, whose note must not stop the next test
         _place().mkdir(parents=True, exist_ok=True)
         file = _place() / f"{name}{suffix}"
         file.write_text(json.dumps(asdict(note)), encoding="utf-8")
@@ -165,7 +192,7 @@ def _hash(text: str) -> str:
 
 
 def _notes(pattern: str) -> Iterator[_Note]:
-    """Yield the notes in some files, newest first. Leave out those whose folders lack their nodes' logs."""
+    """Yield the notes whose file names match a glob, newest first. Skip those whose folder lacks the node's log."""
     try:
         files = sorted(_place().glob(pattern), key=lambda file: file.stat().st_mtime_ns, reverse=True)
     except (OSError, RuntimeError):

@@ -1,4 +1,4 @@
-"""The old forms of a node's settings, in files, variables, options and NodeConfig."""
+"""Adapters that keep a node's deprecated settings working, in files, variables, options and NodeConfig."""
 
 from __future__ import annotations
 
@@ -23,7 +23,13 @@ def _timings(config: RaftConfig) -> dict[str, float]:
 
 
 def _contacts(seeds: Mapping[Any, str], data_dir: Path | None, old: str) -> tuple[str, ...]:
-    """Return `join` for a node that only says that it joins. It trusts no leader that it has not asked itself."""
+    """Return the addresses to join for the deprecated `raft.join = true`: those of the seed nodes.
+
+    A new node needs addresses, because it trusts no leader that it has not asked itself.
+
+    Args:
+        old: the deprecated setting as the user wrote it, for the error.
+    """
     if not seeds and (data_dir is None or not raft_directory(data_dir).exists()):
         raise ConfigurationError(f'{old} names no node to join: write join = ["HOST:PORT"], or pass --join HOST:PORT')
     return tuple(seeds.values())
@@ -70,16 +76,17 @@ def node_config(
 
 
 def own_timing(config: NodeConfig, name: str) -> float | None:
-    """Return one of Raft's timings, or None if it is the profile's."""
+    """Return the value of a Raft timing, or None if it equals the default of the `raft_profile`."""
     profile = RaftConfig.orbit_rs() if config.raft_profile == "orbit-rs" else RaftConfig()
     value: float = getattr(config.consensus, name)
     return None if value == getattr(profile, name) else value
 
 
 def founding_alone(config: NodeConfig) -> NodeConfig:
-    """Return the configuration for `raft=True` without any word of where the cluster is.
+    """Return the configuration for `raft=True` without `new_cluster`, `join` or seed nodes.
 
-    With a name and a new folder, the node founds one. Any node that was a member must not: the cluster would split.
+    A node with a name and a new folder founds a cluster, which is deprecated. A former member must not: its cluster
+    would split.
     """
     folder = config.data_dir
     if folder is None or config.node_id is None or config.directory or config.state:
@@ -94,7 +101,7 @@ def founding_alone(config: NodeConfig) -> NodeConfig:
 
 
 def renamed(name: str) -> str:
-    """Return the key for the old name of an override, and any other name as it is."""
+    """Return the current key for the deprecated name of an override, with a warning. Return other names unchanged."""
     if name.startswith("actors."):
         key = name.replace("actors.", "actor_system.", 1)
     elif name.startswith("raft_") and name.removeprefix("raft_") in ("join", *RAFT_TIMINGS):
@@ -106,9 +113,12 @@ def renamed(name: str) -> str:
 
 
 def read(key: str, raw: object, origin: str, found: dict[str, tuple[Any, str]]) -> bool:
-    """Put a value that only an earlier release took into `found`, and return whether it is one.
+    """Handle a setting's value if only an earlier release accepted it, and return whether it was handled.
 
-    found: the value and the origin of each setting that comes before this one.
+    Args:
+        raw: the value as the user wrote it.
+        origin: the file, variable or option that has the value.
+        found: the value and origin of each setting that was read so far. A handled value is added.
     """
     word = str(raw).strip().lower()
     if key == "actor_system.invocation_timeout" and word == "off":
@@ -131,7 +141,7 @@ def read(key: str, raw: object, origin: str, found: dict[str, tuple[Any, str]]) 
 
 
 def add_profile(found: dict[str, tuple[Any, str]]) -> None:
-    """Add the timings of the profile that no other setting gives."""
+    """Add the Raft timings of the deprecated profile "orbit-rs" to `found`, except those that are set already."""
     if found.get("raft.profile", ("",))[0] == "orbit-rs":
         timings = _timings(RaftConfig.orbit_rs())
         timings = {name: found.setdefault(f"raft.{name}", (timings[name], "raft.profile"))[0] for name in timings}

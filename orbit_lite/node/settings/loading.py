@@ -33,11 +33,15 @@ SEARCH_PATH: tuple[Path, ...] = (Path("config/orbit-lite.toml"), Path("/etc/orbi
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """One setting.
+    """The description of one setting: its names, and the kind of its value.
 
-    key: dotted path in the file. attribute: its name in NodeConfig, `section.field` within a section. env: its
-    variables; the first that is set wins. fallback_env: variables that other programs set; the file overrides them.
-    reloadable: a running node can take a new value.
+    Attributes:
+        key: the dotted path in the configuration file.
+        attribute: the name in NodeConfig, as `section.field` within a section.
+        kind: reads and shows the value.
+        env: the environment variables. The first that is set wins.
+        fallback_env: variables that other programs set. The file overrides them.
+        reloadable: whether a running node can take a new value.
     """
 
     key: str
@@ -49,7 +53,14 @@ class Setting:
 
 
 def _settings(cls: type[Config], key: str, prefix: str, attribute: str, without: tuple[str, ...]) -> Iterator[Setting]:
-    """Yield the settings of a class. key, prefix, attribute: its name prefixes in all three places."""
+    """Yield a `Setting` for each field of a configuration class and of its sections.
+
+    Args:
+        key: the prefix of the keys in the file.
+        prefix: the prefix of the environment variables.
+        attribute: the prefix of the names in NodeConfig.
+        without: the fields to leave out.
+    """
     for field in dataclasses.fields(cls):  # type: ignore[arg-type]  # each child is a dataclass
         about, name = field.metadata, field.name
         if name in without:
@@ -70,10 +81,12 @@ SETTINGS: tuple[Setting, ...] = tuple(_settings(NodeConfig, "", "ORBIT_", "", ()
 
 @dataclass(frozen=True, slots=True)
 class LoadedConfig:
-    """A configuration and where it comes from.
+    """A configuration, and where each of its values comes from.
 
-    origins: key of each setting → `default`, the file, the variable or `option`. path: the file that was read.
-    warnings: possible mistakes, one sentence each.
+    Attributes:
+        origins: for the key of each setting: `default`, `option`, or the name of the file or variable.
+        path: the file that was read.
+        warnings: possible mistakes, one sentence each.
     """
 
     config: NodeConfig
@@ -97,12 +110,16 @@ def load_config(
     defaults: Mapping[str, object] | None = None,
     search: Sequence[Path] = SEARCH_PATH,
 ) -> LoadedConfig:
-    """Load a node's configuration.
+    """Load a node's configuration from the command line's options, the environment and a file.
 
-    path: the file to read; None = `ORBIT_CONFIG`, else the first of `search` that exists. overrides: the options of the
-    command line, by key (`protocols.grpc.port`) or attribute (`port`), as text or as value; None = not set. defaults:
-    the program's own, by key, instead of those of NodeConfig. Raises ConfigurationError, which names the file, variable
-    or option, the key, the value, and what is expected.
+    Args:
+        path: the file to read. None means `ORBIT_CONFIG`, or else the first file of `search` that exists.
+        overrides: the options of the command line, by key (`protocols.grpc.port`) or attribute (`port`). Each is a
+            text or a value, and None counts as not set.
+        defaults: the program's own defaults, by key, which replace those of NodeConfig.
+
+    Raises:
+        ConfigurationError: it names the file, variable or option, the key, the value, and what is expected.
     """
     environ = {name: value for name, value in environ.items() if trim(value)}
     if path is None:
@@ -247,7 +264,12 @@ def _get(config: NodeConfig, setting: Setting) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Reload:
-    """Keys of changed settings. applicable: a running node can take the new value. restart: it keeps the old one."""
+    """The settings that differ between two configurations, by their keys.
+
+    Attributes:
+        applicable: the settings whose new values a running node can take.
+        restart: the settings whose old values stay until the node restarts.
+    """
 
     applicable: tuple[str, ...] = ()
     restart: tuple[str, ...] = ()

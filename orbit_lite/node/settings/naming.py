@@ -1,7 +1,7 @@
-"""The name of a node that keeps state, and the folder for that state.
+"""Chooses the name of a node that keeps state, and the folder for that state.
 
-A state folder belongs to one node permanently, because it holds that node's votes and log. A file in it has the node's
-name. So a node without a configured name has the same one at each start, and a wrong name is noticed.
+A state folder belongs to one node permanently, because it holds that node's votes and log. A file in the folder has the
+node's name. So a node without a configured name keeps the same name at each start, and a wrong name is noticed.
 """
 
 from __future__ import annotations
@@ -76,7 +76,7 @@ def holds_state(folder: Path) -> bool:
 
 
 def _trimmed(node_id: NodeId) -> NodeId:
-    """Return what the setting for a name reads as. A folder may have a name with stray blanks."""
+    """Return a node id without surrounding spaces, as settings read it. A saved name may have such spaces."""
     return NodeId(trim(node_id.key) or node_id.key, trim(node_id.namespace) or node_id.namespace)
 
 

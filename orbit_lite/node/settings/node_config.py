@@ -52,7 +52,7 @@ LOG_FORMATS = {name: name for name in ("auto", "text", "json")}
 
 
 class _Unset(float):
-    """A default that can be told from the same value when a user has set it."""
+    """A float that is a default value, so that it can be distinguished from an equal value that a user has set."""
 
     __slots__ = ()
 
@@ -273,7 +273,9 @@ class NodeConfig(Config):
     def advertised_url(self, *, port: int, hostname: str) -> str:
         """Return the URL at which others reach the node.
 
-        port: the port that is bound; hostname: the machine's own name.
+        Args:
+            port: the port that is bound.
+            hostname: the machine's own name.
         """
         return advertised_url(self.advertise, bind=self.bind, port=port, hostname=hostname)
 
@@ -298,7 +300,7 @@ class NodeConfig(Config):
 
 
 def failover_of(config: NodeConfig) -> float:
-    """Return the seconds that `failover_timeout` stands for."""
+    """Return the effective `failover_timeout` in seconds: the configured value, or else its default."""
     if config.failover_timeout is not None:
         return config.failover_timeout
     if not isinstance(config.lease_duration, _Unset):

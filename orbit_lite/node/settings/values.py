@@ -81,9 +81,12 @@ def _read_seeds(value: object) -> dict[NodeId, str]:
 
 
 class Contact(str):  # noqa: SLOT000  # a token is optional
-    """The URL of a node to join. token: required if the cluster has certificates.
+    """The URL of a node to join, optionally with a join token.
 
-    Its string value omits the token, so that no message, log or list of settings shows the token's secret.
+    The string omits the token, so that no message, log or list of settings shows the token's secret.
+
+    Attributes:
+        token: required if the cluster has certificates.
     """
 
     token: JoinToken | None = None
@@ -102,7 +105,7 @@ class Contact(str):  # noqa: SLOT000  # a token is optional
 
     @classmethod
     def invited(cls, url: str, token: JoinToken) -> Contact:
-        """Return the contact with a token."""
+        """Return a contact that has a join token, and whose URL therefore uses TLS."""
         contact = cls(replace(Endpoint.parse(url), tls=True).url)
         contact.token = token
         return contact
@@ -203,9 +206,14 @@ PLACEMENT = Kind("table", _read_placement, lambda value: {name: _bare(node) for 
 def advertised_url(advertise: str | None, *, bind: str, port: int, hostname: str) -> str:
     """Return the URL at which others reach a node.
 
-    advertise: `HOST`, `HOST:PORT` or a URL; None = the address that it listens on, or the machine's own name
-    (`hostname`) if it listens on all interfaces. port: the port that is bound. Raises ConfigurationError for a
-    malformed address, and for one that means all interfaces.
+    Args:
+        advertise: `HOST`, `HOST:PORT` or a URL. None means `bind`, or `hostname` if `bind` means all interfaces.
+        bind: the address on which the node listens.
+        port: the port that is bound.
+        hostname: the machine's own name.
+
+    Raises:
+        ConfigurationError: the address is malformed, or means all interfaces.
     """
     written = advertise if advertise is not None else hostname if is_wildcard(bind) else bind
     host = written.removeprefix("[").removesuffix("]")

@@ -27,16 +27,20 @@ __all__ = ["Link"]
 
 _log = logging.getLogger("orbit_lite.shards")
 
-#: A message is [name, number, value]. Any other name than these calls a handler; its number 0 asks for no reply.
+#: A message is [name, number, value]. These names stand for a result, an error and a cancellation. Any other name
+#: calls a handler, and the number 0 then asks for no reply.
 _RESULT, _ERROR, _CANCEL = "=", "!", "x"
 #: Most bytes that wait for a peer which does not read. Then the link breaks.
 _MOST_UNSENT: Final = 1 << 29
 
 
 class Link(asyncio.Protocol):
-    """One end of the connection. peer: names the other end in errors.
+    """One end of the control connection between two shards, on which each end can call the other's functions.
 
     `serve` says what the other end may call. Follow `open` with `close`.
+
+    Args:
+        peer: the other end's name in errors.
     """
 
     def __init__(self, peer: str) -> None:
@@ -59,7 +63,7 @@ class Link(asyncio.Protocol):
         self._handlers.update({handler.__name__: handler for handler in handlers})
 
     async def open(self, sock: socket.socket) -> None:
-        """Take over the socket."""
+        """Start using a connected socket, which the link owns from now on."""
         await self._loop.create_connection(lambda: self, sock=sock)
 
     @property
@@ -68,7 +72,7 @@ class Link(asyncio.Protocol):
         return self._transport is not None and not self._transport.is_closing()
 
     def abort(self) -> None:
-        """End the connection now. Questions on both ends fail."""
+        """End the connection now. Unanswered calls on both ends fail."""
         if self._transport is not None:
             self._transport.abort()
 
@@ -112,7 +116,7 @@ class Link(asyncio.Protocol):
             self._loop.call_soon(self.flush, context=contextvars.Context())
 
     def flush(self) -> None:
-        """Send what waits now, instead of in the next turn of the event loop."""
+        """Send the buffered messages now, instead of in the next turn of the event loop."""
         if self.before_flush is not None:
             self.before_flush()
         messages, self._outgoing = self._outgoing, []
@@ -128,7 +132,7 @@ class Link(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Take messages. If one cannot be read, or a `tell` fails, asyncio logs the error and breaks the link."""
+        """Handle received messages. If one is unreadable, or a `tell` fails, asyncio logs that and breaks the link."""
         self._incoming += data
         if b"\n" in data:
             *lines, self._incoming = self._incoming.split(b"\n")

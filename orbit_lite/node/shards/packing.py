@@ -42,7 +42,7 @@ def pack(value: Any) -> Any:
 
 
 def unpack(packed: Any) -> Any:
-    """Return the value that `pack` got. Raises SerializationError for the name of any other type."""
+    """Rebuild a value from the result of `pack`. Raises SerializationError for a type that shards do not send."""
     if type(packed) is not list:
         return packed
     return _maker(packed[0])([unpack(part) if type(part) is list else part for part in packed[1:]])
@@ -102,7 +102,7 @@ def _fields(kind: Any) -> list[str]:
 
 @lru_cache(16_384)
 def _actor(addressable_type: str, kind: str, key: str) -> AddressableReference:
-    """Return a reference. Each commit names one, and a cached one needs neither checks nor a new hash."""
+    """Return an actor's reference, from a cache. Each commit names an actor, and the cache saves checks and hashing."""
     return AddressableReference(addressable_type, Key.parse(key, KeyKind[kind]))
 
 
@@ -123,7 +123,7 @@ def _error(parts: list[Any]) -> OrbitError:
     return error.at(peer=peer, method=method, attempt=attempt)
 
 
-#: Name → the type, the parts of a value, and the value of such parts.
+#: For each name: the type, a function that splits a value into parts, and a function that rebuilds the value.
 _OTHERS: Final[Mapping[str, tuple[type, Callable[[Any], Any], Callable[[list[Any]], Any]]]] = {
     "dict": (
         Mapping,

@@ -30,7 +30,11 @@ _DEEPEST: Final = 100
 
 @dataclass(frozen=True, slots=True)
 class Named:
-    """An attribute of a module. file: the module's file, if it is the main program."""
+    """A reference to an object by its module and name, which another shard can import.
+
+    Attributes:
+        file: the module's file, if the module is the main program.
+    """
 
     module: str
     name: str
@@ -39,7 +43,7 @@ class Named:
 
 @dataclass(frozen=True, slots=True)
 class Copied:
-    """An instance of a user's dataclass."""
+    """An instance of a user's dataclass, in a form that another shard can rebuild: its class and its fields."""
 
     cls: Named
     fields: Mapping[str, object]
@@ -47,14 +51,17 @@ class Copied:
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """An actor class, and what its instances are made with, as `export` returns them."""
+    """An actor class and the arguments of its constructor, each in the form that `export` returns."""
 
     cls: object
     given: Mapping[str, object]
 
 
 def registration_of(cls: type, given: Mapping[str, object]) -> Registration:
-    """Return what a shard needs to host the class. Raises ConfigurationError if it could not get it."""
+    """Export an actor class and its constructor's arguments for other shards.
+
+    Raises ConfigurationError if another shard could not load them.
+    """
     values = {
         name: export(value, f"register({cls.__name__}, {name}=…)", cls.__module__) for name, value in given.items()
     }
@@ -64,7 +71,12 @@ def registration_of(cls: type, given: Mapping[str, object]) -> Registration:
 def export(value: Any, what: str, near: str = _MAIN) -> Any:
     """Return a form of the value from which another shard can `load` it.
 
-    what: names it in errors. near: a module that may have it at its top level. Raises ConfigurationError.
+    Args:
+        what: the value's name in errors.
+        near: a module that may have the value at its top level.
+
+    Raises:
+        ConfigurationError: the value is neither plain data nor importable.
     """
     if _is_plain(value):
         return unpack(pack(value))  # a copy, since actors may change it before a shard is replaced
@@ -111,7 +123,7 @@ def _named(module: str, name: str, what: str) -> Named:
 
 
 def load(exported: object) -> Any:
-    """Return this shard's value for what `export` returned. Raises ConfigurationError."""
+    """Rebuild or import a value in this shard, from the result of `export`. Raises ConfigurationError."""
     if isinstance(exported, Copied):
         return load(exported.cls)(**exported.fields)
     if not isinstance(exported, Named):

@@ -1,7 +1,8 @@
-"""Serves the node's Directory and Records to another shard; `remote` is the other end.
+"""Runs in shard 0, and serves the node's Directory and Records to another shard. `remote` is the other end.
 
-It uses nothing but the two ports, so shards work with every kind of directory and store. A proxy outlives the shard's
-process: it releases the epochs of a dead shard, so that no actor runs in two processes under one epoch.
+The proxy uses nothing but those two interfaces, so shards work with every kind of directory and store. A *grant* is a
+shard's permission to run one actor under one epoch. A proxy outlives its shard's process: it releases the epochs of a
+dead shard, so that no actor runs in two processes under one epoch.
 """
 
 from __future__ import annotations
@@ -34,14 +35,20 @@ _UNTIL_REVOKED: Final = 1e18
 
 
 class Proxy:
-    """Serves one `shard` of `count`. silence: seconds for which the shard may run actors after a `tick`."""
+    """Serves the node's directory and records to one other shard, and tracks which actors that shard may run.
+
+    Args:
+        shard: the id of the served shard.
+        count: the number of shards of the node.
+        silence: seconds for which the shard may run actors after a `tick`.
+    """
 
     def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
-        #: Returns whether no other node can take over the actors before this shard has heard of it.
+        #: Returns whether the node is the only member, so that no other node can take its actors without notice.
         self.is_alone: Callable[[], bool] = lambda: False
         #: Tells the shards the present members.
         self.tell_members: Callable[[], None] = lambda: None
-        #: The node's, if it has one.
+        #: The node's database, if it has one.
         self.database: Database | None = None
         self._node_id, self._index = split_shard(shard)
         self._count = count
@@ -72,14 +79,17 @@ class Proxy:
         self.tick()
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the address of a node that the shard does not know. It must know a member's mark before it calls."""
+        """Return the address of a node that the shard does not know.
+
+        If that node is a member, send the shard the members first: the shard needs the membership token to call it.
+        """
         url = await self._directory.resolve_node(node_id)
         if any(view.node.id == node_id for view in self._directory.members()):
             self.tell_members()
         return url
 
     def detach(self) -> None:
-        """Give up the homes of a shard that has certainly ended; `release_lost` must follow."""
+        """Give up all actors that were granted to a shard which has certainly ended. `release_lost` must follow."""
         for reference, epoch in self._granted.items():
             if epoch:
                 self._ownership.give_up(reference, epoch)
@@ -88,7 +98,10 @@ class Proxy:
         self._watched.clear()
 
     async def release_lost(self) -> None:
-        """Release the homes that were given up. After a failure, the next call or the actor's next use retries."""
+        """Release, in the directory, the actors that `detach` has given up.
+
+        After a failure, the next call of this method or the actor's next use tries again.
+        """
         lost = self._ownership.given_up
         for start in range(0, len(lost), _RELEASED_AT_ONCE):
             if not all(await asyncio.gather(*map(self._try_release, lost[start : start + _RELEASED_AT_ONCE]))):
@@ -109,7 +122,10 @@ class Proxy:
     # ------------------------------------------------------------ keeping the shard up to date
 
     def tick(self) -> None:
-        """Extend the shard's lease, and check some of its grants. Call it many times in each lease."""
+        """Extend the shard's lease, and check whether some of its actors may still run there.
+
+        Call it many times within each lease.
+        """
         self._ticked = monotonic()
         self._clock_offset = self._ticked - asyncio.get_running_loop().time() - 0.001  # uvloop rounds down to that
         if not self._unchecked:
@@ -119,7 +135,10 @@ class Proxy:
         self._tell_change("set_clock", round(self._records.now() - monotonic_ms(), -2))
 
     def check_all(self) -> None:
-        """Revoke all grants that have ended. The node calls it whenever it ends actors that it may no longer run."""
+        """Revoke the shard's permission for every actor that this node may no longer run.
+
+        The node calls this whenever it stops such actors.
+        """
         self._note_permit()
         unchecked, self._unchecked = self._unchecked, []
         self._check(unchecked)
@@ -159,9 +178,9 @@ class Proxy:
     # ------------------------------------------------------------ what the shard calls
 
     async def locate(self, reference: AddressableReference) -> NodeId:
-        """Return the actor's node, and grant its epoch if the shard may run it. Raises OrbitError.
+        """Return the actor's node. If the shard may run the actor, also grant it the actor's epoch. Raises OrbitError.
 
-        The grant is a message of its own, so that it keeps its place in the order of grants and revocations.
+        The grant is a separate message, so that it keeps its place in the order of grants and revocations.
         """
         home = await self._ownership.home_of(reference, was_forwarded=False)
         if home != self._node_id or not self._is_its(reference):
@@ -172,28 +191,28 @@ class Proxy:
         return home
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """See `Homes`."""
+        """Revoke the shard's permission to run an actor under this epoch, and release the actor in the directory."""
         if self._granted.get(reference) == epoch:
             self.give_back([reference])
         self._ownership.give_up(reference, epoch)
         await self._ownership.release(reference)
 
     def give_back(self, references: Collection[AddressableReference]) -> None:
-        """End the grants of these actors."""
+        """Revoke the shard's permission to run these actors."""
         for reference in references:
             self._granted.pop(reference, None)
         self._tell("revoke", references)
 
     def check_awaited(self, addressable_type: str) -> None:
-        """Tell the shard what the lookups of such actors wait for."""
+        """Send the shard the reason why lookups of this actor type have to wait, or None if they need not."""
         self._tell("set_awaited", addressable_type, self._directory.awaited(addressable_type))
 
     def ask_records(self, name: str, arguments: Iterable[object], options: Mapping[str, object]) -> object:
-        """Begin a coroutine of `Records`."""
+        """Call the `Records` method with this name for the shard, and return its coroutine."""
         return getattr(self._records, name)(*arguments, **options)
 
     def check_life(self, actor: AddressableReference, epoch: int) -> None:
-        """Tell the shard if this life of the actor has ended."""
+        """Notify the shard if the actor's activation with this epoch has ended."""
         if not self._records.is_alive(actor, epoch):
             self._tell("life_ended", actor, epoch)
 

@@ -20,13 +20,13 @@ from orbit_lite.node.shards.link import Link
 
 __all__ = ["RemoteDatabase", "RemoteDirectory", "RemoteRecords"]
 
-#: Most homes of other shards' actors that are cached, and most lives that are remembered as ended.
+#: The most homes of other shards' actors that are cached, and the most activations that are remembered as ended.
 _MOST_HOMES: Final = 100_000
 _MOST_ENDED: Final = 10_000
 
 
 class RemoteDirectory:
-    """The node's directory, as one shard sees it; see `routes.Located`."""
+    """The node's directory as a shard other than 0 sees it: a cache that shard 0 fills. Implements `Located`."""
 
     def __init__(self, node_id: NodeId, link: Link) -> None:
         #: Monotonic time until which this shard may run its actors.
@@ -45,18 +45,18 @@ class RemoteDirectory:
     # ------------------------------------------------------------ what shard 0 tells
 
     def set_lease(self, ends: float) -> None:
-        """Run actors until this monotonic time."""
+        """Allow this shard to run actors until this time of the monotonic clock."""
         self.lease_ends = ends
 
     def grant(self, reference: AddressableReference, epoch: int) -> None:
-        """Run the actor under this epoch."""
+        """Allow this shard to run the actor under this epoch."""
         if self._epochs.get(reference, epoch) != epoch:
             self._permit += 1
         self._epochs[reference] = epoch
         self._homes.pop(reference, None)
 
     def revoke(self, references: Collection[AddressableReference]) -> None:
-        """Stop running these actors."""
+        """Withdraw this shard's permission to run these actors."""
         self._permit += 1
         for reference in references:
             self._epochs.pop(reference, None)
@@ -68,11 +68,11 @@ class RemoteDirectory:
         self._homes[reference] = home
 
     def set_awaited(self, addressable_type: str, reason: str | None) -> None:
-        """Take the answer to an earlier `awaited`."""
+        """Cache why lookups of an actor type have to wait. This is shard 0's answer to an earlier `awaited`."""
         self._awaited[addressable_type] = reason
 
     def set_members(self, changed: Mapping[NodeId, NodeInfo], gone: Collection[NodeId]) -> None:
-        """Take a change of the members. Their actors may have moved."""
+        """Apply a change of the members, and drop the cached homes, since actors may have moved."""
         self._members.update(changed)
         for node_id in gone:
             del self._members[node_id]
@@ -81,7 +81,10 @@ class RemoteDirectory:
         news.set()
 
     def trim(self, active: Collection[AddressableReference]) -> None:
-        """Drop cached homes, and grants of epoch 0 that stay unused between two trims: nobody releases those."""
+        """Drop the cached homes, and the grants of epoch 0 whose actors were inactive at two trims in a row.
+
+        Nothing else ever releases a grant of epoch 0.
+        """
         self._awaited.clear()
         self._homes.clear()
         epochs = self._epochs if len(self._epochs) > len(active) else {}
@@ -143,11 +146,11 @@ class RemoteDatabase:
         link.serve(self.set_last_outage, self.set_has_strangers)
 
     def set_last_outage(self, moment: float) -> None:
-        """Take what shard 0 knows."""
+        """Store the time of the database's last outage, as shard 0 reports it."""
         self.last_outage = moment
 
     def set_has_strangers(self, has_strangers: bool) -> None:
-        """Take what shard 0 knows."""
+        """Store whether nodes of other clusters use the database's schema, as shard 0 reports it."""
         self.has_strangers = has_strangers
 
     async def runs_of_strangers(self, actor: AddressableReference) -> Collection[str]:
@@ -156,7 +159,10 @@ class RemoteDatabase:
 
 
 class RemoteRecords:
-    """The node's Records, as one shard sees them. Shard 0 joins the commits of all shards to its log entries."""
+    """The node's `Records` as a shard other than 0 sees them. It forwards reads and commits to shard 0.
+
+    Shard 0 combines the commits of all shards into its log entries.
+    """
 
     def __init__(self, link: Link, *, reports_commits: bool) -> None:
         self.index = 0
@@ -168,31 +174,38 @@ class RemoteRecords:
         link.serve(self.set_index, self.set_clock, self.transaction_ended, self.life_ended)
 
     def set_index(self, index: int) -> None:
-        """Take the index of shard 0's records."""
+        """Store the log index that shard 0's records have reached."""
         self.index = index
 
     def set_clock(self, base_ms: int) -> None:
-        """Take the time of shard 0's records, as in `Reading`."""
+        """Make this shard's clock follow shard 0's.
+
+        Args:
+            base_ms: the time of shard 0's records minus the monotonic clock, in milliseconds; see `Reading`.
+        """
         self._clock.readings = dict.fromkeys(range(2), Reading(base_ms))  # twice, to outvote the machine's clock
 
     def transaction_ended(self, end: TransactionEnd) -> None:
-        """Take the end of a transaction that was watched."""
+        """Notify the listeners that a watched transaction has ended. Shard 0 calls this."""
         for listener, wanted in self._listeners:
             if end.transaction in wanted:
                 listener(end)
 
     def life_ended(self, actor: AddressableReference, epoch: int) -> None:
-        """Take the answer to an earlier `is_alive`."""
+        """Remember that the actor's activation with this epoch has ended. This answers an earlier `is_alive`."""
         if len(self._ended) >= _MOST_ENDED:
             self._ended.clear()
         self._ended[actor] = epoch
 
     def watch(self, transaction: str) -> None:
-        """Ask for the end of a transaction. If its commit overtakes this message, `Locks` finds out by asking."""
+        """Ask shard 0 to report the end of a transaction.
+
+        If the commit overtakes this request, no report comes, and `Locks` finds the outcome by asking.
+        """
         self._link.tell("watch", transaction)
 
     def trim(self) -> None:
-        """Stop watching the transactions that were rolled back."""
+        """Stop watching the transactions that no listener waits for any more, such as those that were rolled back."""
         self._link.tell("watch_only", {transaction for _, wanted in self._listeners for transaction in wanted})
 
     # ------------------------------------------------------------ Records
@@ -213,7 +226,10 @@ class RemoteRecords:
         return self._link.ask("commit", changes)
 
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-        """Return any coroutine of `Records`. Shard 0 runs it, so a new one needs no code here."""
+        """Return a function that runs the async `Records` method of this name in shard 0.
+
+        So a new method of `Records` needs no code here.
+        """
         if not inspect.iscoroutinefunction(getattr(Records, name, None)):
             raise AttributeError(name)
 

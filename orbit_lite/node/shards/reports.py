@@ -1,7 +1,7 @@
-"""What a shard tells shard 0 about itself: its metrics, which become part of the node's, and its log.
+"""What a shard sends to shard 0 about itself: its metrics, which become part of the node's metrics, and its log.
 
 The flight recorder and the program's log handlers are in shard 0. But a shard imports the application, too, which may
-set up the same handlers again. These get the shard's events at first hand, and their twins in shard 0 do not get them.
+set up the same handlers again. Those handlers get the shard's events directly, so their twins in shard 0 are skipped.
 """
 
 from __future__ import annotations
@@ -39,7 +39,13 @@ _SCALARS = (type(None), bool, int, float, str)
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """actors: the number of active ones, by type. in_flight: calls that run or wait."""
+    """The counts and metrics that a shard sends to shard 0 each second.
+
+    Attributes:
+        actors: the number of active actors, by type.
+        in_flight: the number of calls that run or wait.
+        plain_samples: the shard's metrics, as `plain` returns them.
+    """
 
     actors: Mapping[str, int] = field(default_factory=dict)
     in_flight: int = 0
@@ -64,7 +70,7 @@ def counters(samples: Iterable[Sample]) -> list[Sample]:
 
 
 def merge(samples: Iterable[Sample]) -> Iterator[Sample]:
-    """Yield one sample for each series."""
+    """Combine samples with the same name and labels into one: their sum, or for some gauges their maximum."""
     found: dict[object, Sample] = {}
     for sample in samples:
         series = sample.name, frozenset(sample.labels.items())
@@ -81,7 +87,7 @@ class ShardTraceback(Exception):
 
 
 class Forwarder(logging.Handler):
-    """Sends the events of all threads over the link."""
+    """A log handler that sends a shard's log events, from any thread, over the link to shard 0."""
 
     def __init__(self, link: Link) -> None:
         super().__init__()
@@ -89,7 +95,10 @@ class Forwarder(logging.Handler):
         self._loop = asyncio.get_running_loop()
 
     def attach(self) -> None:
-        """Get the events of all loggers. Call it again after the application's code may have configured them."""
+        """Add this handler to the root logger and to the library's logger.
+
+        Call it again after the application's code may have configured logging.
+        """
         library = logging.getLogger(LIBRARY_LOGGER)
         library.propagate = False  # shard 0 decides which of the root's handlers get the library's events
         library.addHandler(self)
@@ -97,7 +106,7 @@ class Forwarder(logging.Handler):
         enable_library_loggers()
 
     def detach(self) -> None:
-        """Get no more events."""
+        """Remove this handler from the loggers."""
         logging.getLogger(LIBRARY_LOGGER).removeHandler(self)
         logging.root.removeHandler(self)
 
@@ -132,7 +141,7 @@ class Forwarder(logging.Handler):
 
 
 def _has_output(handler: logging.Handler) -> bool:
-    """Return whether a handler is one of the application's that does something."""
+    """Return whether a log handler belongs to the application, and is not a `NullHandler`."""
     return not isinstance(handler, Forwarder | LastResort | Listener | logging.NullHandler)
 
 
@@ -146,7 +155,13 @@ def _scalar(value: object) -> object:
 
 
 def replay(shard: int, fields: dict[str, Any], error: str, served: Sequence[str] = ()) -> None:
-    """Log an event that a `Forwarder` has sent. served: the labels of the handlers that have got it in that shard."""
+    """Log, in shard 0, an event that another shard's `Forwarder` has sent.
+
+    Args:
+        fields: the attributes of the log record.
+        error: the text of the event's traceback, or "".
+        served: the labels of the handlers that have got the event in that shard. Their twins here are skipped.
+    """
     record = logging.makeLogRecord(fields | {"shard": shard})
     if error:
         record.exc_info = ShardTraceback, ShardTraceback(error), None
@@ -170,6 +185,6 @@ def levels() -> dict[str, int]:
 
 
 def set_levels(wanted: Mapping[str, int]) -> None:
-    """Take what `levels` has returned in shard 0."""
+    """Set this shard's log levels to those that `levels` has returned in shard 0."""
     for name in levels().keys() | wanted.keys():
         logging.getLogger(name).setLevel(wanted.get(name, logging.NOTSET))

@@ -56,11 +56,18 @@ _TRIM: Final = 10
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """All that a shard needs to start.
+    """Everything that a shard needs to start. Shard 0 sends it over the link.
 
-    sockets: the Unix endpoints of all shards. ports: the TCP ports from shard 1 on. files, hosts: the files and host
-    names of the node's certificate. authenticate, setups: as `program.export` returns them. argv, thresholds, levels:
-    the settings of shard 0's interpreter, garbage collector and loggers.
+    Attributes:
+        sockets: the Unix endpoints of all shards.
+        ports: the TCP ports of the shards, from shard 1 on.
+        files: the files of the node's certificate.
+        hosts: the host names in the node's certificate.
+        authenticate: the function that checks tokens, as `program.export` returns it.
+        setups: the setup functions, as `program.export` returns them.
+        argv: the `sys.argv` of shard 0.
+        thresholds: the thresholds of shard 0's garbage collector.
+        levels: the levels of shard 0's loggers.
     """
 
     shard: NodeId
@@ -93,9 +100,11 @@ class _Certificates:
 
 
 class Shard:
-    """One shard. listeners: its Unix socket and its TCP port. Shard 0 calls the public methods over the link.
+    """A shard other than 0, with its actors and its server. Shard 0 calls the public methods over the link.
 
-    on_loaded: is called whenever modules of the application have been imported, or its setup functions have run.
+    Args:
+        listeners: the shard's Unix socket and its TCP socket.
+        on_loaded: called whenever modules of the application have been imported, or its setup functions have run.
     """
 
     def __init__(
@@ -161,7 +170,7 @@ class Shard:
         self._on_loaded()
 
     def set_certificates(self, record: bytes) -> None:
-        """Take what the cluster knows about certificates, and the node's present files."""
+        """Load a snapshot of the cluster's record of certificates, and read the node's certificate files again."""
         self._certificates.record.restore(record)
         self._protection.refresh()
 
@@ -208,11 +217,11 @@ class Shard:
         self._link.tell("reported", Report(self._actors.count_by_type(), self._hosting.in_flight, plain(samples)))
 
     def transactions(self) -> list[TransactionView]:
-        """Return the attempts that this shard coordinates, and those that hold its actors."""
+        """Return the transaction attempts that this shard coordinates, and those that have locked its actors."""
         return list(self._actors.transactions.views())
 
     async def quiesce(self, timeout: float) -> int:
-        """See `ShardActors.quiesce`."""
+        """Refuse new calls, and wait at most `timeout` seconds for the running calls. Return how many have ended."""
         _, ended = await asyncio.gather(self._hosting.drain_calls(timeout), self._actors.quiesce(timeout))
         return ended
 
@@ -226,7 +235,7 @@ class Shard:
         await self._server.wait_closed()
 
     async def close(self) -> None:
-        """End at once. Actors that are still active may run elsewhere by now, so they save nothing."""
+        """Stop the shard at once. Actors that are still active may run elsewhere by now, so they save nothing."""
         self._directory.set_lease(-math.inf)
         await self._actors.give_way()
         await self._parts.close()

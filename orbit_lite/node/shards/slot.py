@@ -39,7 +39,7 @@ __all__ = ["Carrier", "Slot", "carrier_of"]
 
 _log = logging.getLogger("orbit_lite.shards")
 
-#: The distance between two starts. It grows while shards die young.
+#: The delay between two starts of a shard. It grows while the shard keeps dying soon after its start.
 _RESTART: Final = Backoff(1.0, 30.0, growth=2.0)
 #: Seconds for a shard to import the user's program, and to end after its link is closed.
 _START_TIMEOUT: Final = 120.0
@@ -59,7 +59,11 @@ _BOOT: Final = (
 
 
 class Carrier(Protocol):
-    """One running shard. pid: the id of the process in which it runs."""
+    """The process, thread or interpreter in which one shard runs.
+
+    Attributes:
+        pid: the id of the process in which the shard runs.
+    """
 
     pid: int
 
@@ -119,9 +123,12 @@ def _boot_interpreter(path: tuple[str, ...], descriptors: tuple[int, ...]) -> No
 
 
 def carrier_of(kind: str) -> Callable[[str, Sequence[int]], Carrier]:
-    """Return the function that starts a shard by its name, with copies of the descriptors.
+    """Return the function that starts a shard on this kind of carrier: "process", "thread" or "interpreter".
 
-    Raises ConfigurationError if this Python has no such carrier.
+    That function takes the shard's name and its file descriptors, of which the shard gets copies.
+
+    Raises:
+        ConfigurationError: this Python has no such carrier.
     """
     need_posix("shards need Unix sockets, which this system lacks: run one node for each core")
     if kind != "thread" and getattr(sys, "frozen", False):  # sys.executable is the user's program
@@ -139,10 +146,16 @@ def carrier_of(kind: str) -> Callable[[str, Sequence[int]], Carrier]:
 
 @dataclass(eq=False, repr=False)
 class Slot:
-    """Shard number `index`. Call `start`, then `keep_running` and `tick`, and `stop` in the end.
+    """Runs one shard of a node, and replaces the shard when it dies or hangs.
 
-    carry: starts the shard. set_up: prepares a shard that has started, and calls `attach`. patience: seconds without a
-    report after which the shard is replaced.
+    Call `start`, then `keep_running` and `tick`, and `stop` in the end.
+
+    Attributes:
+        index: the shard's number.
+        listeners: the shard's listening sockets, which its replacements inherit.
+        carry: starts the shard.
+        set_up: prepares a shard that has started, and calls `attach`.
+        patience: seconds without a report after which the shard is replaced.
     """
 
     index: int
@@ -237,7 +250,10 @@ class Slot:
         return ending
 
     def tick(self, seconds: float) -> None:
-        """Check the shard. Its silence is counted in ticks, so that a pause of shard 0 is not held against it."""
+        """Extend the shard's lease, and end the shard if it has been silent too long.
+
+        Silence is the sum of `seconds` over the ticks, so that a pause of shard 0 does not count against the shard.
+        """
         self._silence += seconds
         if self.link is None or self.carrier is None:
             return
@@ -258,7 +274,7 @@ class Slot:
         return f"shard {self.index} is down: {self._failure}"
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what the shard and its predecessors have counted. A series may come twice."""
+        """Yield the metrics of the shard and of the shards that it has replaced. A series may come twice."""
         yield from self._inherited
         yield from self.report.samples()
         labels = {"shard": str(self.index)}
@@ -268,7 +284,7 @@ class Slot:
     # ------------------------------------------------------------ what the shard calls
 
     def reported(self, report: Report) -> None:
-        """Take the shard's present counts."""
+        """Store the report that the shard has sent, which also shows that the shard is alive."""
         self.report, self._silence = report, 0.0
 
     def log(self, fields: dict[str, Any], error: str, served: Sequence[str]) -> None:

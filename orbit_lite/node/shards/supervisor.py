@@ -1,4 +1,4 @@
-"""The shards from 1 on, as shard 0 runs them: their sockets, what they are told, and what they report."""
+"""Runs in shard 0, and starts, updates, queries and stops the other shards of the node."""
 
 from __future__ import annotations
 
@@ -63,9 +63,13 @@ _LONGEST_PARENT: Final = 64
 
 
 class Supervisor:
-    """Runs the other shards of a node with `count` shards. Give it the actors of shard 0 by `extend`.
+    """Runs the shards from 1 on of a node. Call `extend` before its `part` starts.
 
-    Raises ConfigurationError if shards cannot run here.
+    Args:
+        count: the number of shards, including shard 0.
+
+    Raises:
+        ConfigurationError: shards cannot run here.
     """
 
     #: The class of shard 0's actor system.
@@ -99,7 +103,10 @@ class Supervisor:
         self._tasks = Tasks()
 
     def extend(self, hosting: GrpcHosting, directory: Directory, records: Records) -> None:
-        """Let the actor system of shard 0 speak for all shards, which use this directory and these records."""
+        """Connect the supervisor to shard 0, whose actor system then acts for all shards.
+
+        All shards use this directory and these records.
+        """
         self._directory, self._records, self._ports = directory, records, hosting.ports
         cast(NodeActors, hosting.actors).others = self
         self._batcher = hosting.actors._workflows.engine.batcher
@@ -218,7 +225,10 @@ class Supervisor:
         return is_alone
 
     async def expect_others(self, timeout: float) -> None:
-        """Give the shards leases that end, and wait until each has its own. Raises ChangeRefused."""
+        """Prepare the shards of a lone node for a second member: replace their endless leases by expiring leases.
+
+        Raises ChangeRefused unless every shard has confirmed that within `timeout` seconds.
+        """
         self._expects_others = True
         if self._has_promised:
             running = [slot for slot in self.slots if slot.carrier is not None]
@@ -232,7 +242,7 @@ class Supervisor:
         running = {view.node.id for view in self._directory.members() if view.reachable}
         taken = {node.url for node in nodes if node.id in running}
         before = self._members
-        # A shard takes all members for running, so it must not learn of one whose address has passed to another.
+        # A shard assumes that all members are running, so leave out a stopped member whose address another has taken.
         self._members = {
             node.id: dataclasses.replace(self._membership.with_token(node), lease=None)
             for node in nodes
@@ -248,7 +258,7 @@ class Supervisor:
                 await slot.proxy.release_lost()
 
     async def _follow_issued(self) -> None:
-        """Tell the shards of newly issued certificates, for which the record calls no listener."""
+        """Poll the record of certificates, and send it to the shards: it calls no listener when it issues one."""
         told = b""
         while True:
             await asyncio.sleep(_ISSUED_INTERVAL)
@@ -288,18 +298,21 @@ class Supervisor:
         self._tell("set_levels", levels())
 
     def set_held(self, is_held: bool) -> None:
-        """Let new calls wait in all shards, or let them in; see `ActorSystem.hold`."""
+        """Make new calls wait in all shards (True), or let them run again (False); see `ActorSystem.hold`."""
         self._is_held = is_held
         self._check_grants()
         self._tell("hold" if is_held else "let_in")
 
     def command(self, name: str, *arguments: object) -> Awaitable[list[Any]]:
-        """Call a method that ends actors in all shards. Return the results of those that do not die meanwhile."""
+        """Call the `ActorSystem` method `name` in all other shards, after revoking the actors that they may not run.
+
+        Return the results of the shards that do not die meanwhile.
+        """
         self._check_grants()
         return self._ask(name, *arguments, timeout=None)  # a shard that hangs is ended
 
     async def quiesce(self, timeout: float) -> int:
-        """See `ShardActors.quiesce`."""
+        """Make the other shards refuse new calls, and wait for their running calls. Return how many have ended."""
         return sum(await self._wind_down("quiesce", timeout))
 
     async def _wind_down(self, name: str, timeout: float, *arguments: object) -> list[Any]:
@@ -342,7 +355,7 @@ class Supervisor:
     # ------------------------------------------------------------ for operators
 
     async def query(self, name: str, *arguments: object) -> list[Any]:
-        """Return the answers of the shards that answer within a second."""
+        """Call the method `name` in all other shards, and return the answers that arrive within a second."""
         return await self._ask(name, *arguments, timeout=_PATIENCE)
 
     @property
@@ -356,7 +369,11 @@ class Supervisor:
         return (*(slot.problem for slot in self.slots if slot.problem), *dict.fromkeys(self._refusals.values()))
 
     def merged(self, own: Iterable[Sample]) -> Iterator[Sample]:
-        """Yield the samples of the whole node. own: shard 0's samples."""
+        """Yield the metrics of the whole node, merged from all shards.
+
+        Args:
+            own: the samples of shard 0.
+        """
         up = Sample("orbit_shard_up", 1, {"shard": "0"})
         return merge(chain(own, [up], *(slot.samples() for slot in self.slots)))
 

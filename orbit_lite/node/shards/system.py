@@ -1,7 +1,6 @@
-"""The actor systems of a node with shards. The one of shard 0 speaks for all.
+"""The actor systems of a node with shards. The actor system of shard 0 acts for all shards.
 
-So the code that ends actors when homes change, and the code that counts them, need not know of shards.
-
+So the code that stops actors when homes change, and the code that counts actors, need not know of shards.
 A method of `ActorSystem` that must cover the whole node needs an override in `NodeActors`.
 """
 
@@ -65,7 +64,7 @@ class ShardActors(ActorSystem):
         return max(0, self._in_flight.ended - self._streams_cut - before)
 
     def samples(self) -> Iterator[Sample]:
-        """See `ActorSystem`. Adds the figures that tell the shards apart."""
+        """Yield the actor system's metrics, and this shard's CPU time, actors and calls, labelled with its number."""
         yield from super().samples()
         labels = {"shard": str(split_shard(self.node_id)[1])}
         yield Sample("orbit_shard_cpu_seconds_total", time.thread_time(), labels)
@@ -75,7 +74,7 @@ class ShardActors(ActorSystem):
 
 
 class NodeActors(ShardActors):
-    """The actors of shard 0. These methods of `ActorSystem` cover all shards; counts are up to a second old."""
+    """The actor system of shard 0, whose overridden methods cover all shards. Counts are up to a second old."""
 
     others: Supervisor
 
@@ -165,7 +164,10 @@ class NodeActors(ShardActors):
 
 
 def _refuse_other_shards() -> None:
-    """Refuse an actor of another shard that uses a global `OrbitNode`: an unstarted copy, or another thread's."""
+    """Raise ConfigurationError if an actor outside shard 0 calls through a global `OrbitNode`.
+
+    In such a shard, that object is an unstarted copy, or belongs to another thread.
+    """
     owner = None if (call := current_call.get()) is None else call.owner
     if isinstance(owner, ShardActors) and not isinstance(owner, NodeActors):
         raise ConfigurationError("the OrbitNode runs in shard 0, and this actor does not: use `self.context` instead")
