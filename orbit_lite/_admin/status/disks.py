@@ -62,7 +62,7 @@ class DiskWatch:
         self._tasks = Tasks()
 
     async def start(self) -> None:
-        """Measure now, and then every few seconds."""
+        """Measure the disks now, and then every few seconds in the background."""
         await self._measure()
         self._tasks.spawn(self._run(), "measure the disks")
 
@@ -71,7 +71,7 @@ class DiskWatch:
         await self._tasks.cancel()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the latest measurements."""
+        """Yield the metrics of each disk from the latest measurement: its free bytes, and the store's bytes on it."""
         for disk in self._disks:
             labels = {"folder": disk.folder.name}
             yield Sample("orbit_disk_free_bytes", disk.free_bytes, labels)

@@ -144,7 +144,7 @@ class ClusterWatch:
         member.activity, member.is_silent, member.missed = activity, False, 0
 
     async def close(self) -> None:
-        """Stop, and notify all waiters."""
+        """Stop polling. Calls that wait in `look` raise ClusterError."""
         self._is_closed = True
         self._tell()
         if self._task is not None:

@@ -56,7 +56,7 @@ class Recent:
         yield Sample("orbit_loop_lag_seconds", self._delays[-1])
 
     def start(self) -> None:
-        """Start sampling."""
+        """Start the background task that records the node's activity once a second."""
         self._tasks.spawn(self._look(), "recent activity")
 
     async def _look(self) -> None:

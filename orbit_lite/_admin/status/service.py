@@ -120,7 +120,7 @@ class NodeAdministration(Protocol):
         ...
 
     def identity(self) -> Announcement:
-        """Return this node's announcement."""
+        """Return the identity with which this node introduces itself to other nodes."""
         ...
 
 
@@ -142,7 +142,7 @@ class NodeAdminService(lite.NodeAdminBase):
         return NodeReportConverter.to_proto(await self._administration.status())
 
     async def list_nodes(self, list_nodes_request: lite.ListNodesRequest) -> lite.ListNodesResponse:
-        """Return the cluster as this node sees it. Encode the same views only once."""
+        """Return the cluster's members as this node sees them. The encoded reply is cached until they change."""
         views = await self._administration.nodes()
         if views is not self._views:
             answer = lite.ListNodesResponse([NodeViewConverter.to_proto(view) for view in views])

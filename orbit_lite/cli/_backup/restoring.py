@@ -232,7 +232,7 @@ def _restore_actors(
     from orbit_lite.model._actor_text import actor_to_text
 
     def refuse_absent(chunk: lite.ExportChunk) -> None:
-        """Raise if the cluster lacks an actor that the backup lacks, too: its name must be wrong."""
+        """Raise ConfigurationError for a requested actor that is in neither the backup nor the cluster."""
         for actor in client.absent_in(chunk):
             raise ConfigurationError(f"neither the backup nor the cluster has {actor}; {KEY_HINT}. Nothing was changed")
 

@@ -233,7 +233,7 @@ def _confirmed(
     yes: bool,
     as_json: bool,
 ) -> int:
-    """Show what a request would do, and do it once that is confirmed. Return the exit status."""
+    """Show a dry run of a deletion or rename, and carry it out once the user confirms. Return the exit status."""
     from orbit_lite._admin.data.client import repair
     from orbit_proto.orbit import lite
 
