@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from typing import NamedTuple
 
 from orbit_lite._admin.clients import Clients, ask, members_of
 from orbit_lite._admin.rebalance import Progress, request_rebalance
@@ -45,16 +46,25 @@ async def events_of_all(node: Remote) -> tuple[dict[str, Sequence[Event]], dict[
     return recordings, silent
 
 
-async def erase_all(
-    node: Remote, timeout: float, announce: Callable[[NodeId], None]
-) -> tuple[int, int, dict[str, str]]:
+class Erasure(NamedTuple):
+    """The result of `erase_all`.
+
+    Attributes:
+        last_index: the last log entry that the first node's snapshot includes.
+        size: the size of that snapshot in bytes.
+        problems: by node id, why a member still keeps deleted data.
+    """
+
+    last_index: int
+    size: int
+    problems: dict[str, str]
+
+
+async def erase_all(node: Remote, timeout: float, announce: Callable[[NodeId], None]) -> Erasure:
     """Ask each member to take a Raft snapshot, which erases deleted data from its disk.
 
     Args:
         announce: is called before each other member is asked.
-
-    Returns:
-        The log index and the size of `node`'s snapshot, and by node id why a member still keeps deleted data.
     """
 
     async def erase(its: Clients) -> tuple[RaftReport, tuple[int, int, str]]:
@@ -71,7 +81,7 @@ async def erase_all(
             except OrbitError as error:
                 problem = f"{error.message}. Run this command on its machine"
             problems[member.node_id] = problem
-    return index, size, {str(name): problem for name, problem in problems.items() if problem}
+    return Erasure(index, size, {str(name): problem for name, problem in problems.items() if problem})
 
 
 async def ask_signer(
