@@ -86,7 +86,7 @@ class Registrar:
         self._unsettled: Origin | None = None
         self._file = authority_file
         self._cluster_file = cluster_file
-        self._life = life
+        self._lifetime = life
         self._endpoints = endpoints
         self._is_member = is_member
         self._looked_up = 0
@@ -202,7 +202,7 @@ class Registrar:
         if not self.can_sign:
             return None
         serial, now = draw_serial(), _now()
-        expires = now + int(self._life)
+        expires = now + int(self._lifetime)
         uri = await self._propose(Enrol(proof, self._cluster, name, f"{serial:x}", expires, now))
         _log.info("%s has joined by an invitation", quote(uri))
         return await self._sign(Identity.parse(uri), serial, hosts)
@@ -223,7 +223,7 @@ class Registrar:
         by = by.lower().lstrip("0")
         async with self._turns:
             serial, now = draw_serial(), _now()
-            await self._propose(Issue(identity.uri, f"{serial:x}", now + int(self._life), by, now))
+            await self._propose(Issue(identity.uri, f"{serial:x}", now + int(self._lifetime), by, now))
             return await self._sign(identity, serial, hosts)
 
     async def _sign(self, identity: Identity, serial: int, hosts: Sequence[str]) -> ClusterFile:
@@ -236,7 +236,7 @@ class Registrar:
             identity,
             serial=serial,
             now=_now(),
-            life=self._life,
+            life=self._lifetime,
             hosts=tuple(hosts),
             endpoints=self.others,
             roots=self._record.roots,
@@ -299,7 +299,7 @@ class Registrar:
     async def replace_old_authority(self, now: float) -> None:
         """Rotate the CA if it expires within two certificate lifetimes, so that everybody renews in time."""
         newest = self._record.authorities.get(self._record.newest)
-        if newest is not None and newest.expires - now < 2 * self._life and self.can_sign:
+        if newest is not None and newest.expires - now < 2 * self._lifetime and self.can_sign:
             _log.warning("the cluster's certificate authority is replaced, because it expires soon")
             await self.rotate(finish=False)
 

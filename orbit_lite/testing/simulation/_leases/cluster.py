@@ -52,7 +52,7 @@ class Cluster:
         self.lease_duration = self._random.choice((FAILOVER, 2 * FAILOVER, 2 * FAILOVER, 15.0, 15.0))
         members = tuple(Member(NodeId(name), voter=number < voters) for number, name in enumerate(self.names))
         self._founding = bootstrap_state(Configuration("simulation", members))
-        self._lives = count(1)
+        self._starts = count(1)
         self._saved = Counter[AddressableReference]()
         self._epochs = Counter[AddressableReference]()
         self._applied = 0
@@ -73,7 +73,7 @@ class Cluster:
         process = Process(self.world, name, rate=rate, ahead=luck.uniform(0.0, 1000.0))
         log = Log(NodeId(name), disk, process, self.network, luck.random)
         log.disk_delay = self._hardware.disk_delay(name)
-        node = self.nodes[name] = Node(log, self, incarnation=next(self._lives) << 10, is_old=is_old)
+        node = self.nodes[name] = Node(log, self, incarnation=next(self._starts) << 10, is_old=is_old)
         self.world.note(name, f"starts{' as an earlier release' * is_old}, its clock runs at {rate:.3f}")
         node.log.machine.listen(partial(self._follow, node))
         node.log.apply_time = replay

@@ -58,16 +58,16 @@ class Promises:
         if answer.silence is None:
             return
         name, now = request.node_id.key, self._world.now
-        life, entry = (witness.name, name, request.incarnation), self._entries.get(name)
+        key, entry = (witness.name, name, request.incarnation), self._entries.get(name)
         if isinstance(request, Testify):
-            self._testified[life] = request.revision
-            if life in self._supported and answer.silence > (silence := now - self._supported[life]) + _ROUNDING:
+            self._testified[key] = request.revision
+            if key in self._supported and answer.silence > (silence := now - self._supported[key]) + _ROUNDING:
                 self._world.fail(
                     "testimony", f"{witness.name} supported {name} {silence:.2f} s ago, not {answer.silence:.2f}"
                 )
             return
-        self._supported[life] = now
-        if entry and (entry.incarnation, entry.revision) == (request.incarnation, self._testified.get(life)):
+        self._supported[key] = now
+        if entry and (entry.incarnation, entry.revision) == (request.incarnation, self._testified.get(key)):
             self._world.fail("testimony", f"{witness.name} supports {name} after it has testified")
 
     def committed(self, node: Node, entry: Register | None) -> None:
@@ -80,8 +80,8 @@ class Promises:
         left = (node.works_until - node.process.time()) / node.process.rate
         if left > _ROUNDING and (entry is None or is_expiry(entry)):
             self._world.fail("verdict", f"{node.name} expires, although it counts on {left:.2f} s more")
-        is_new_life = entry is not None and before is not None and entry.incarnation > before.incarnation
-        if node.is_ending and (is_new_life or (entry is not None and entry.info.status is NodeStatus.STOPPED)):
+        is_new_registration = entry is not None and before is not None and entry.incarnation > before.incarnation
+        if node.is_ending and (is_new_registration or (entry is not None and entry.info.status is NodeStatus.STOPPED)):
             self._world.fail("vacancy", f"{node.name} frees its actors, which may run for {left:.2f} s more")
         left = (node.lease_ends + GRACE - node.process.time()) / node.process.rate
         for each in (before, entry):

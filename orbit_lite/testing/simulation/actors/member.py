@@ -254,9 +254,11 @@ class Calls:
         if refusal := await self._ask(home, take, _REQUEST_TIMEOUT):
             raise from_description(refusal, peer=str(home))
 
-    async def ask_verdict(self, node_id: NodeId, life: str, mark: str) -> bool | None:
+    async def ask_verdict(self, node_id: NodeId, incarnation: str, record_id: str) -> bool | None:
         """Ask a node for its verdict on an attempt at a call that is suspected of crashing nodes. See `Probation`."""
-        return await self._ask_briefly(node_id, lambda member: member.wiring.hosting.probation.verdict(life, mark))
+        return await self._ask_briefly(
+            node_id, lambda member: member.wiring.hosting.probation.verdict(incarnation, record_id)
+        )
 
     def own_address(self) -> str:
         """Return the address at which other nodes reach this node: its name. See `OtherRunners`."""

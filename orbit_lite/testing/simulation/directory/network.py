@@ -78,9 +78,9 @@ class MemoryPeer:
     async def vacate(self, actor: str, epoch: int) -> None:
         await self._call("release", *self._way, lambda peer: peer.vacate(actor, epoch))
 
-    async def report(self, owner: Owner, partitions: Sequence[int], life: int) -> AsyncGenerator[Page, None]:
+    async def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
         async def collect(peer: Peer) -> list[Page]:
-            return [page async for page in peer.report(owner, partitions, life)]
+            return [page async for page in peer.report(owner, partitions, registration)]
 
         for page in await self._call("report", *self._way, collect):
             yield page

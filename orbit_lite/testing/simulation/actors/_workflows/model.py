@@ -72,7 +72,7 @@ class Model:
         self._results = {"0"}
         self._keys: dict[str, str] = {}
         self._effects = Counter[str]()
-        self._marks: dict[object, list[str]] = {}
+        self._saved_steps: dict[object, list[str]] = {}
         self._taken = Counter[str]()
 
     # ------------------------------------------------------------ what steps do
@@ -136,7 +136,7 @@ class Model:
         self._ids.update((bytes.fromhex(run.uid), run.id) for run in runs)
         for change in changes:
             if change.version != change.read:
-                self._marks[change.actor] = json.loads(change.state or b"{}").get("steps", [])
+                self._saved_steps[change.actor] = json.loads(change.state or b"{}").get("steps", [])
             steps = [(self._ids[key[:8]], StepRow.read(row)) for key, row in _rows_in(change, STEPS)]
             for id, step in sorted(steps, key=lambda pair: pair[1].number):
                 if self._receipts.pop(step.name, None) != step:
@@ -148,11 +148,11 @@ class Model:
                     self._world.coverage["receipt saved"] += 1
         for run in runs:
             self._take_run(run)
-        marks = Counter(itertools.chain(*self._marks.values()))
+        saved = Counter(itertools.chain(*self._saved_steps.values()))
         done = (name for name, step in self._outcomes.items() if step.status == "completed")
         expected = Counter({name: _CHANGES.get(name.rpartition(" ")[2], 0) for name in done})
-        for name in (marks - expected) + (expected - marks):
-            self._world.fail("exactly once", f"{name} has made {marks[name]} changes, not {expected[name]}")
+        for name in (saved - expected) + (expected - saved):
+            self._world.fail("exactly once", f"{name} has made {saved[name]} changes, not {expected[name]}")
 
     def _take_step(self, id: str, step: StepRow) -> None:
         world, name = self._world, step.name

@@ -67,7 +67,7 @@ class Refusal(Exception):
 
 
 @dataclass
-class Marks:
+class WorkerState:
     """The state of a `Worker`.
 
     Attributes:
@@ -92,7 +92,7 @@ async def _outside(model: Model, name: str, before: int, seconds: float, failure
 class Worker:
     """The actor whose workflow interprets a random plan of steps."""
 
-    state: Marks
+    state: WorkerState
     context: ActorContext
 
     def __init__(self, model: Model) -> None:
