@@ -1,8 +1,9 @@
 """`OrbitClient` for synchronous code.
 
-Nothing here knows a single operation. The client runs on a `LoopThread`, and `_Bridge.adapt` turns whatever it returns
-into a synchronous form: it waits for a coroutine, and wraps an object that has asynchronous methods. Only a transaction
-goes the other way: its function comes back to the waiting thread, and runs there in the transaction's context.
+This module has no code for individual operations. The client runs on a `LoopThread`, and `_Bridge.adapt` turns whatever
+it returns into a synchronous form: it waits for a coroutine, and wraps an object that has asynchronous methods. Only a
+transaction goes the other way: its function is sent back to the waiting thread, and runs there in the transaction's
+context.
 """
 
 from __future__ import annotations
@@ -44,7 +45,11 @@ _INSTEAD = (
 
 
 class _Bridge:
-    """Runs the coroutines of any thread on one loop for each process. make_thread: returns a loop's thread."""
+    """Runs coroutines for synchronous callers of any thread, on one background event loop per process.
+
+    Args:
+        make_thread: returns a new thread for that loop.
+    """
 
     def __init__(self, make_thread: Callable[[], LoopThread]) -> None:
         self._make_thread = make_thread
@@ -57,14 +62,18 @@ class _Bridge:
         self._finalizer.atexit = False  # the program's own exit handlers may still make calls
 
     def leave_to_parent(self) -> None:
-        """Take a new thread in a forked child, unless the client is closed."""
+        """In a forked child, replace the parent's loop thread by a new one. A closed client stays closed."""
         was_closed = self.thread.is_closed
         self._begin()  # the old finalizer keeps the parent's loop from being collected, which would run its tasks here
         if was_closed:
             self.thread.stop()
 
     def wait(self, work: Coroutine[Any, Any, _Result], jobs: Jobs | None = None) -> _Result:
-        """Return the result of a coroutine, and run the jobs meanwhile. Ctrl-C cancels it."""
+        """Run a coroutine on the background loop, and block until it returns its result. Ctrl-C cancels it.
+
+        Args:
+            jobs: a queue of functions that the waiting thread runs meanwhile.
+        """
         try:
             self.thread.ready()
             future = self.thread.submit(lambda: _ending_of(work))
@@ -74,11 +83,14 @@ class _Bridge:
         return cast(_Result, _unpacked(result_of(future, _closed, jobs)))
 
     def call(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
-        """Call a function of the asynchronous side, and adapt its result."""
+        """Call a function of the asynchronous client with unwrapped arguments, and return its synchronous result."""
         return self.adapt(function(*map(_inner_of, args), **{name: _inner_of(arg) for name, arg in named.items()}))
 
     def adapt(self, value: Any) -> Any:
-        """Return the synchronous form of a value, which for data is the value itself."""
+        """Return the synchronous form of a value.
+
+        A coroutine is awaited, an asynchronous object or iterator is wrapped, and plain data is returned unchanged.
+        """
         if inspect.iscoroutine(value):
             value = self.wait(value)
         if isinstance(value, AsyncIterator):
@@ -88,7 +100,7 @@ class _Bridge:
 
 @cache
 def _is_asynchronous(cls: type) -> bool:
-    """Return whether objects of a class are the library's, and have something to await."""
+    """Return whether a class needs a synchronous wrapper: it is a proxy, or a library class with async methods."""
     if issubclass(cls, Proxy | ActorRef):
         return True
     members = (member for base in cls.__mro__ for member in vars(base).values())
@@ -106,7 +118,10 @@ def _inner_of(value: Any) -> Any:
 
 
 async def _ending_of(work: Awaitable[object]) -> list[Any]:
-    """Return a result and an error. As a future's own error, a TimeoutError would be replaced by a copy."""
+    """Await `work`, and return `[result, None]` or `[None, error]`.
+
+    The error is returned instead of raised, because a future would replace a TimeoutError by a copy.
+    """
     try:
         return [await work, None]
     except Exception as error:  # noqa: BLE001  # `_unpacked` raises it
@@ -161,9 +176,10 @@ class _BlockingMethod(_Blocking):
 
 
 class _BlockingIterator(_Blocking):
-    """A stream or subscription, for one thread at a time. `close`, the end of `with`, or dropping it ends it.
+    """A synchronous iterator over a stream or subscription. Use it from one thread at a time.
 
-    It reads nothing ahead, so a subscription's `cursor` is that of the last value that the program has taken.
+    It ends with `close`, at the end of `with`, or when it is garbage collected. It reads nothing ahead, so a
+    subscription's `cursor` is that of the last value that the program has taken.
     """
 
     __slots__ = ("_loop", "_pid")
@@ -180,7 +196,10 @@ class _BlockingIterator(_Blocking):
         return self._bridge.adapt(self._take(self._inner.__anext__))
 
     def next(self, timeout: Duration) -> Any:
-        """Return a subscription's next value. Raises TimeoutError, and goes on, if none comes in so many seconds."""
+        """Return a subscription's next value.
+
+        Raises TimeoutError if no value comes within `timeout`. The subscription then stays open.
+        """
         if inspect.isasyncgen(self._inner):
             raise TypeError("a stream has one time limit for all its values: give it to `actor` or `stream`")
         seconds = seconds_of(timeout, "timeout")
@@ -244,7 +263,10 @@ async def _close(values: Any) -> None:
 
 
 def _on_waiting_thread(function: Callable[..., _Result], jobs: Jobs) -> Callable[..., Awaitable[_Result]]:
-    """Return a coroutine function that has the thread behind `jobs` run a plain one, in the coroutine's context."""
+    """Wrap a plain function as a coroutine function that runs it on the thread which serves the queue `jobs`.
+
+    The function runs in a copy of the coroutine's context.
+    """
 
     def run(context: Context, args: tuple[object, ...], ending: concurrent.futures.Future[list[Any]]) -> None:
         if not ending.set_running_or_notify_cancel():
@@ -324,7 +346,7 @@ class BlockingClient:
             timeout: Duration | None = None,
             idempotency_key: str | UUID | int | None = None,
         ) -> Any:
-            """See `OrbitClient.actor`."""
+            """Return a proxy whose methods call an actor and wait for the result. See `OrbitClient.actor`."""
 
         def launch(
             self,
@@ -336,13 +358,13 @@ class BlockingClient:
             priority: int | None = None,
             **keywords: object,
         ) -> Any:
-            """See `OrbitClient.launch`."""
+            """Start a run of a workflow, and return its handle. See `OrbitClient.launch`."""
 
         def find(self, actor: type | str, /, **conditions: object) -> Any:
-            """See `OrbitClient.find`."""
+            """Return a query for the saved actors of a type that match the conditions. See `OrbitClient.find`."""
 
         def watch(self, method: object, /, *args: object) -> Any:
-            """See `OrbitClient.watch`."""
+            """Return an iterator over a method's result, now and after each change. See `OrbitClient.watch`."""
 
     def transact(
         self,
@@ -393,7 +415,7 @@ class BlockingClient:
 
 
 def blocking_client(actors: ActorAccess, make_thread: Callable[[], LoopThread]) -> BlockingClient:
-    """Return a BlockingClient for nodes in memory."""
+    """Return a BlockingClient that calls a test's in-memory nodes through `actors`, instead of a network."""
     client = BlockingClient.__new__(BlockingClient)
     client.namespace, client._client, client._bridge = "default", actors, _Bridge(make_thread)
     return client

@@ -79,7 +79,7 @@ def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
 def _entrances(
     target: TargetLike, pool: ConnectionPool, service_config: str | Mapping[str, Any] | None
 ) -> EndpointGroup | str:
-    """Return the nodes to balance over, or the URL of the only one."""
+    """Return the client's configured nodes, its *entrances*: a group to balance over, or the URL of a single node."""
     only = target[0] if isinstance(target, list | tuple) and len(target) == 1 else target
     if isinstance(only, str) and "," not in only and not only.startswith("dns:") and service_config is None:
         return pool.credentials.member(trim(only)).url
@@ -89,7 +89,7 @@ def _entrances(
 
 
 def _idempotent(retry: RetryConfig, config: ServiceConfig | None) -> Idempotent | None:
-    """Return the methods that may run twice; None if there are none."""
+    """Return the client's rules for methods that may run twice, or None if no such method is configured."""
     if not retry.idempotent_methods and (config is None or not config.methods):
         return None
     from orbit_lite._client.idempotent import Idempotent  # noqa: PLC0415  # most clients need none of it
@@ -237,9 +237,13 @@ class OrbitClient(ActorAccess):
         timeout: float | None = None,
         keyed_id: str = "",
     ) -> Coroutine[Any, Any, Json]:
-        """Call a method and wait for its result. Raises OrbitError, whose `executed` says if the call may have run.
+        """Call an actor's method, and return its result.
 
-        keyed_id: for proxies and references, which derive it from their `idempotency_key`.
+        Args:
+            keyed_id: the call's id. Proxies and references derive it from their `idempotency_key`.
+
+        Raises:
+            OrbitError: its `executed` says whether the call may have run.
         """
         if self._idempotent is None or keyed_id:
             work = self._invoke(reference, method, args, timeout, keyed_id=keyed_id)
@@ -279,7 +283,11 @@ class OrbitClient(ActorAccess):
         *,
         keyed_id: str = "",
     ) -> Json:
-        """Make a call, and retry it. first: the node to ask first, given only for a call that may run twice."""
+        """Make a call, and retry it on other nodes where that is safe.
+
+        Args:
+            first: the node to ask first. It is given only for a call that may run twice.
+        """
         if current_scope.get() is not None and (scope := scope_of(self)) is not None:
             if keyed_id:
                 raise refuse_key(reference, method, is_in_transaction=True)
@@ -316,7 +324,11 @@ class OrbitClient(ActorAccess):
     async def stream(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
-        """Call a method that is an async generator; see `ActorRef.stream`. timeout: seconds for all values."""
+        """Call a method that is an async generator, and yield its values. See `ActorRef.stream`.
+
+        Args:
+            timeout: seconds for all values together.
+        """
         refuse_stream(self, reference, method)
         call = write_call(reference, method, render_arguments(args))
         nodes, sent = self._nodes, monotonic()
@@ -341,7 +353,10 @@ class OrbitClient(ActorAccess):
                 way = await failover.after(way, error)
 
     async def _subscribe(self, topic: Topic) -> SubscriptionAttempt:
-        """See `ActorCaller`."""
+        """Subscribe to a topic at one node, and yield batches of updates. See `ActorCaller`.
+
+        Other nodes are tried only until the first update has arrived.
+        """
         refuse_stream(self, topic.actor, topic.method or "events")
         session = self._sessions.current()
         nodes, now, has_begun = session.nodes, monotonic(), False
@@ -409,9 +424,10 @@ class OrbitClient(ActorAccess):
         return await run.begin(await self._coordinators.find(url, timeout), first)
 
     async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
-        """Return a node that coordinates transactions: the home of the actor `key`, if it is known.
+        """Choose a node to coordinate a transaction: the home of the actor `key`, if it is known. Raises OrbitError.
 
-        Call the function with the id and URL of the home if the coordinator names another one. Raises OrbitError.
+        Returns:
+            The node, and a function to call with the id and URL of the actor's home if the node names another home.
         """
         found, way = await self._ask_any(self._coordinators.find, deadline, key)
         return found, partial(self._nodes.passed_on, key, way)
@@ -426,7 +442,7 @@ class OrbitClient(ActorAccess):
         return found
 
     async def _query(self, question: Asked, *, timeout: float | None = None) -> Any:
-        """See `Finder`."""
+        """Send a query for saved actors to any node, and return the answer. See `Finder`."""
         refuse_query(self)
 
         async def ask(url: str, left: float) -> Any:
@@ -443,7 +459,12 @@ class OrbitClient(ActorAccess):
     async def _ask_any(
         self, ask: Callable[[str, float], Awaitable[_Result]], deadline: float, key: Hashable = None
     ) -> tuple[_Result, Way[ShardedPeer]]:
-        """Return the first answer of any node, and that node. ask: takes the node's URL and the seconds left."""
+        """Try a request on one node after another. Return the first answer, and the node that gave it.
+
+        Args:
+            ask: makes the request, given a node's URL and the seconds left.
+            key: an actor whose home is asked first, if it is known.
+        """
         now, failover = monotonic(), None
         way = self._nodes.known(key, now) or self._nodes.likely(key, now) or await self._nodes.pick(deadline)
         while True:

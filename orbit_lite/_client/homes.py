@@ -1,10 +1,10 @@
-"""Caches the homes of the actors that a client has called. Does no I/O.
+"""Caches the nodes (*homes*) of the actors that a client has called, so that later calls go there directly. No I/O.
 
-Only entrances, the nodes in the client's configuration, can name homes. The client does not trust a node that it
-learned from another one, so nobody can redirect it from one forged address to the next.
+Only *entrances*, the nodes in the client's configuration, can name homes. The client does not trust a node that it
+learned from another node, so nobody can redirect the client from one forged address to the next.
 
-For any other actor the client chooses as the cluster would, among the entrances that were named as homes of its type.
-A wrong guess costs what any other choice would: the node forwards the call.
+For an actor without a cached home, the client chooses as the cluster would, among the entrances that were named as
+homes of that actor type. A wrong guess costs what any other choice would: the node forwards the call.
 """
 
 from __future__ import annotations
@@ -33,30 +33,43 @@ P = TypeVar("P")
 
 @dataclass(slots=True, eq=False)
 class Way(Generic[P]):
-    """A node that takes calls. peer: the object that makes them."""
+    """A node to which a client can send calls.
+
+    Attributes:
+        peer: the object that makes the calls.
+        is_entrance: True for a node in the client's configuration, False for a node that the client has learned of.
+    """
 
     endpoint: Endpoint
     peer: P
     is_entrance: bool = True
     away_until: float = 0.0
-    """Until this monotonic time, its actors' calls go to any entrance; inf = nobody has verified who answers there."""
+    """The monotonic time until which the node is avoided. Infinite while nobody has verified who answers there."""
     membership_token: str = ""
-    """Names a learned node in its calls, so that no other node at its address runs them; empty = it is not known."""
+    """Sent with calls to a learned node, so that no other node at its address runs them. Empty if it is not known."""
 
 
 class KnownHomes(Generic[P]):
-    """entrance: returns the route to an endpoint if that is an entrance."""
+    """A client's cache of the node on which each actor runs.
+
+    Args:
+        entrance: returns the `Way` to an endpoint if that is one of the client's configured nodes, else None.
+    """
 
     def __init__(self, entrance: Callable[[Endpoint], Way[P] | None]) -> None:
         self.of_actor: dict[Hashable, Way[P]] = {}
-        #: Keyed by the URL that an entrance gave for them.
+        #: The nodes that are not entrances, by the URL under which an entrance has named them.
         self.learned: dict[str, Way[P]] = {}
         self._entrance = entrance
         self._hosts: dict[str, dict[NodeId, Way[P]]] = {}  # by actor type
         self._placement = Placement()
 
     def passed_on(self, key: Hashable, way: Way[P], url: str) -> Endpoint | None:
-        """Record that the node forwarded the call to `url`. Return the endpoint if it is new and may be learned."""
+        """Record that the node `way` has forwarded a call of the actor `key` to `url`.
+
+        Returns:
+            The endpoint of `url` if that is a new node which the client may `learn`, else None.
+        """
         self.of_actor.pop(key, None)
         if not way.is_entrance:
             return None
@@ -78,7 +91,7 @@ class KnownHomes(Generic[P]):
         self.of_actor[key] = home
 
     def note_host(self, key: Hashable, node_id: str) -> None:
-        """Note that the home which was just named for an actor hosts its type."""
+        """Record that the actor's cached home hosts the actor's type, if that home is an entrance. `guess` uses it."""
         if isinstance(key, AddressableReference) and (home := self.of_actor.get(key)) is not None and home.is_entrance:
             with suppress(ParseError):
                 hosts = self._hosts.get(key.addressable_type, {})
@@ -86,7 +99,7 @@ class KnownHomes(Generic[P]):
                 self._hosts[key.addressable_type] = {**others, NodeId.parse(node_id): home}
 
     def guess(self, actor: AddressableReference) -> Way[P] | None:
-        """Return the entrance that probably is the actor's home, or will be."""
+        """Return the configured node on which the actor probably runs or will be placed, or None if none is known."""
         hosts = self._hosts.get(actor.addressable_type)
         host = self._placement.place(actor, list(hosts)) if hosts else None
         return hosts[host] if hosts and host is not None else None
@@ -99,14 +112,16 @@ class KnownHomes(Generic[P]):
             self._hosts[name] = {host: other for host, other in hosts.items() if other is not way}
 
     def learn(self, url: str, endpoint: Endpoint, peer: P) -> Way[P]:
-        """Remember a node. Calls go there once its `away_until` is 0."""
+        """Remember a node that is not an entrance. It gets calls only once the caller sets its `away_until` to 0."""
         way = self.learned[url] = Way(endpoint, peer, is_entrance=False, away_until=inf)
         return way
 
 
 def _endpoint(url: str, said_by: Endpoint) -> Endpoint | None:
-    """Return the endpoint of a home if the client may follow that node's redirect: never to the client's own machine,
-    nor without the TLS that the client uses."""
+    """Parse the URL of a home that the node at `said_by` has named. Return None if the client must not go there.
+
+    A remote node cannot redirect the client to the client's own machine, and no node can turn its TLS on or off.
+    """
     try:
         endpoint = Endpoint.parse(url)
     except ParseError:

@@ -25,7 +25,10 @@ T = TypeVar("T")
 
 
 class Idempotent:
-    """The methods in `retry.idempotent_methods`, and those to which the service config gives a hedgingPolicy."""
+    """A client's rules for the actor methods that may run twice, and so may be retried or hedged.
+
+    These are the methods in `retry.idempotent_methods`, and those to which the service config gives a hedgingPolicy.
+    """
 
     def __init__(self, retry: RetryConfig, config: ServiceConfig | None) -> None:
         config = config or ServiceConfig()
@@ -49,7 +52,9 @@ class Idempotent:
     ) -> Coroutine[Any, Any, T]:
         """Return the result of `attempt(0)`, or of a later attempt if the method is hedged.
 
-        nodes: how many could take the call. It limits the number of attempts.
+        Args:
+            path: the method, as `/Type/method`.
+            nodes: how many nodes could take the call. It limits the number of attempts.
         """
         rule = self._named.get(path) or self._usual
         if rule is None or nodes < 2:

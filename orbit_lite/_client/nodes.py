@@ -64,7 +64,7 @@ _log = logging.getLogger("orbit_lite.node.client")
 _MEETINGS, _PAUSE = 6, Backoff(growth=2.0)
 #: Minimum seconds before a failed home is called directly again.
 _AWAY = 0.5
-#: Seconds between two questions about a silent node, and for the answer to one.
+#: Seconds between two questions to other nodes about a silent node, and seconds to wait for each answer.
 _ASK_AGAIN: Final = 0.2
 _ANSWER: Final = 0.5
 #: Seconds after which a silent node is left to the connection's keep-alive.
@@ -72,11 +72,14 @@ _LONGEST: Final = 15.0
 
 
 class Nodes:
-    """The nodes that a client knows.
+    """The nodes that a client knows in one event loop, and the choice among them for each call.
 
-    entrances: several, or the URL of the only one, which needs no balancer. peer: returns the client for a node's
-    actors. patience: seconds until calls fail because none of several entrances can be reached. reached: gets
-    the URL of the only entrance once there was a connection to it; all sessions of a client share it.
+    Args:
+        entrances: the configured nodes: a group of several, or the URL of a single node, which needs no balancer.
+        peer: returns the client for a node's actors.
+        patience: seconds until calls fail because none of several entrances can be reached.
+        reached: a set that all sessions of a client share. The URL of a single entrance is added to it once there has
+            been a connection.
     """
 
     def __init__(
@@ -113,13 +116,13 @@ class Nodes:
             entrances.on_removed = self._removed
 
     def known(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
-        """Return the node for a call of the actor `key` if there is no choice. Otherwise use `pick`."""
+        """Return the cached home of the actor `key`, or else the client's only node. If this is None, use `pick`."""
         if self._of_actor and (home := self._of_actor.get(key)) is not None and home.away_until <= now:
             return home
         return self.only
 
     def likely(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
-        """Return the entrance that probably is the home of an actor that is not `known`, if it can take calls now."""
+        """Guess the home of an actor that has no cached home, and cache it. Return None if no ready node is likely."""
         if not isinstance(key, AddressableReference) or key in self._of_actor:
             return None
         way = self.homes.guess(key)
@@ -131,7 +134,7 @@ class Nodes:
         return way
 
     async def pick(self, deadline: float, tried: Collection[Way[ShardedPeer]] = ()) -> Way[ShardedPeer]:
-        """Return one of several entrances, if possible one that was not tried. Raises ConnectError."""
+        """Let the balancer choose one of the configured nodes, if possible not one in `tried`. Raises ConnectError."""
         group, now = self._group, monotonic()
         avoided = [group.members[way.endpoint] for way in tried if way.endpoint in group.members] if tried else ()
         member = group.pick_now(now, avoided)
@@ -151,7 +154,7 @@ class Nodes:
         return entrances + (home is not None and not home.is_entrance)
 
     async def another(self, key: Hashable, deadline: float, taken: set[Way[ShardedPeer]]) -> Way[ShardedPeer]:
-        """Return the node for an attempt, if possible not one that other attempts have `taken`, and add it to those."""
+        """Return a node for a hedged attempt, if possible one that is not in `taken`, and add it to `taken`."""
         way = self.known(key, monotonic())
         if way is None or way in taken:
             way = self.only or await self.pick(deadline, taken)
@@ -216,7 +219,7 @@ class Nodes:
     # ------------------------------------------------------------ homes
 
     def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
-        """Record that a node forwarded a call to the actor's home."""
+        """Record that the node `way` has forwarded a call of the actor `key` to its home, `node_id` at `url`."""
         if way.peer.crossed(node_id):
             return
         if (endpoint := self.homes.passed_on(key, way, url)) is None:
@@ -231,7 +234,7 @@ class Nodes:
         return Metadata({TO_METADATA: way.membership_token}) if way is not None and way.membership_token else NOTHING
 
     async def _learn_token(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
-        """Ask the entrance that has named a home for the home's mark. Return whether it has answered."""
+        """Ask the entrance that has named a home for that home's membership token. Return whether it has answered."""
         try:
             with suppress(Unimplemented):  # an early release
                 answer = await describe(self.pool, entrance.peer.url, self._patience, node_id)
@@ -244,7 +247,7 @@ class Nodes:
         return True
 
     async def _meet(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> None:
-        """Send calls directly to an actor's home once it has confirmed its identity.
+        """Verify that a newly learned address leads to the node `node_id`, and then send calls there directly.
 
         From the client's network, that address may lead to another node, or to none. After some attempts the client
         forgets the address until it is named again. Meanwhile calls go through the entrances.
@@ -301,7 +304,7 @@ class _Lookout:
         self._nodes.pool._on_quiet = self._quiet
 
     def watch(self, way: Way[ShardedPeer]) -> None:
-        """Probe a node. Call this for each new one: once it is frozen, it cannot tell its id any more."""
+        """Start probing a node. Call this for each new node, because a node that is frozen cannot tell its id."""
         if way not in self._watched:
             self._watched.add(way)
             task = self._nodes._tasks.spawn(self._watch(way), f"watch {way.endpoint}")
@@ -319,7 +322,7 @@ class _Lookout:
             return None
 
     async def _probe(self, way: Way[ShardedPeer]) -> None:
-        """Return when the node has said that it is not cut off, or has not answered."""
+        """Ask a node for its state until it says that it has its lease, or until a request fails. Record its id."""
         while (answer := await self._describe(way, _LONGEST)) is not None:
             self._ids.pop(way.peer, None)
             if answer.has_leases:
@@ -356,9 +359,12 @@ class _Lookout:
 
 
 class Failover:
-    """Chooses the nodes for the retries of one call. key: its actor, or None. sent: when the first attempt began.
+    """Decides whether one failed call is retried, and on which node.
 
-    repeat: see `Retries`.
+    Args:
+        key: the call's actor, or None.
+        sent: the monotonic time at which the first attempt began.
+        repeat: how a call that may have run is resent; see `Retries`.
     """
 
     def __init__(
@@ -374,9 +380,10 @@ class Failover:
             self.retries.backoff, self.retries.policy = rule.backoff, (rule.attempts, rule.codes)
 
     async def after(self, way: Way[ShardedPeer], error: OrbitError) -> Way[ShardedPeer]:
-        """Return the node for the next attempt, after any pause. Raises the call's error if there is none.
+        """Handle a failed attempt on the node `way`: pause if necessary, and return the node for the next attempt.
 
-        A retry that could not be sent before the deadline does not count: the error before it says what is wrong.
+        Raises the call's error if there is no next attempt. If the last retry could not be sent before the deadline,
+        the error before it is raised, because that error says what is wrong.
         """
         is_unsent = isinstance(error, DeadlineExceeded) and error.executed is Executed.NO
         if self._retried is not None and is_unsent and monotonic() >= self.retries.deadline:
@@ -406,7 +413,7 @@ class Failover:
         return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(self.retries.deadline, self._tried)
 
     def _learn(self, way: Way[ShardedPeer], error: OrbitError) -> None:
-        """Forget the actor's home and avoid the node, as far as the error is about them."""
+        """Forget the actor's cached home, and avoid the node for a while, if the error suggests that either is bad."""
         nodes = self._nodes
         if not error.retryable or not isinstance(error, NetworkError | TimeoutError | ClusterError):
             return
@@ -423,7 +430,10 @@ class Failover:
             nodes.avoid(way, monotonic() - self._sent if error.executed is Executed.NO else 0.0)
 
     def _is_wrong_address(self, way: Way[ShardedPeer], error: OrbitError) -> bool:
-        """Return whether the client's only node has never been reached. One that was there probably restarts."""
+        """Return whether the client's only node cannot be connected to, and has never been reached.
+
+        A node that was reached before is probably restarting, so calls wait for it.
+        """
         is_refused = isinstance(error, ConnectError) and not isinstance(error, BreakerOpen)
         return is_refused and way is self._nodes.only and not self._nodes._reached
 

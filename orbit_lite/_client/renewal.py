@@ -36,7 +36,12 @@ _INTERVAL: Final = 55.0
 
 
 class FileRenewal:
-    """The renewal of one file. credentials: those in the file. make_pool: returns a pool that uses them."""
+    """Renews the certificate in a client's cluster file when it is due, and reloads the file when it changes.
+
+    Args:
+        credentials: the credentials that were read from the file.
+        make_pool: returns a pool that uses those credentials.
+    """
 
     def __init__(self, path: Path, credentials: ClusterCredentials, make_pool: Callable[[], ConnectionPool]) -> None:
         self._path = path
@@ -48,7 +53,10 @@ class FileRenewal:
         self._tasks = Tasks()
 
     def look_if_due(self) -> None:
-        """Start a `look` unless the last one is recent. It has a thread, since the caller's loop may end first."""
+        """Start `look` in the background, unless it has run recently.
+
+        It runs in its own thread, since the caller's event loop may end first.
+        """
         if time.monotonic() >= self._due and (self._thread is None or not self._thread.is_alive()):
             self._due = time.monotonic() + _INTERVAL
             try:
@@ -63,7 +71,7 @@ class FileRenewal:
             _log.warning("%s: the certificate could not be renewed: %s", self._path, error)
 
     async def look(self, now: float) -> None:
-        """Renew the certificate if it is due, and use what is in the file. Blocks on files. Raises OrbitError."""
+        """Reload the file, and renew its certificate if that is due. This blocks on file I/O. Raises OrbitError."""
         self._credentials.refresh()
         file, _ = credentials_of(self._path)
         if file is None or file.identity.node_id is not None:  # another CA renews it, or the node that owns it
@@ -77,7 +85,7 @@ class FileRenewal:
             self._credentials.refresh()
 
     async def _renew(self, pool: ConnectionPool, file: ClusterFile, *, is_due: bool) -> ClusterFile | None:
-        """Return new credentials, or None if the old ones are not due and no node has other CAs."""
+        """Ask the cluster for a new cluster file. Return None if none is due, and the cluster's CAs are unchanged."""
         problem = "no node can sign certificates"
         for url in file.endpoints:
             client = EnrolmentClient(pool.channel(url, retry=False))

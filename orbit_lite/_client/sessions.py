@@ -31,7 +31,11 @@ _OTHER_LOOPS = 2.0
 
 
 class Session:
-    """What a client has in the running loop. on_upkeep: called now, and then once a minute."""
+    """The connections, tasks and call ids that a client has in one event loop.
+
+    Args:
+        on_upkeep: called now, and then once a minute.
+    """
 
     def __init__(self, nodes: Nodes, probes: Probes, on_upkeep: Callable[[], None]) -> None:
         self.loop = asyncio.get_running_loop()
@@ -50,7 +54,7 @@ class Session:
 
     @property
     def coordinators(self) -> Coordinators:
-        """The nodes that coordinate its transactions."""
+        """The nodes that coordinate this session's transactions."""
         if self._coordinators is None:
             self._coordinators = Coordinators(self.nodes.pool)
         return self._coordinators
@@ -61,7 +65,7 @@ class Session:
         self._on_upkeep()
 
     def begin_closing(self) -> asyncio.Task[None]:
-        """Return the task that closes the session. Call this in the session's loop."""
+        """Start closing the session unless that has begun, and return the task. Call this in the session's loop."""
         if self._closing is None or self._closing.cancelled():  # `asyncio.run` cancels all tasks at its end
             self._closing = spawn(self._close(), "close client")
         return self._closing
@@ -82,9 +86,13 @@ class Session:
 
 
 class Sessions:
-    """The sessions of one client. begin: returns a new one. name: the nodes, for errors.
+    """The sessions of one client, one for each event loop.
 
-    Threads need no lock, which a fork could copy while it is held: each changes only the entry of its own loop.
+    There is no lock, since a fork could copy it while it is held. Each thread changes only the entry of its own loop.
+
+    Args:
+        begin: returns a new session for the running loop.
+        name: the name of the client's nodes, for errors.
     """
 
     def __init__(self, begin: Callable[[], Session], name: str) -> None:
@@ -135,7 +143,7 @@ class Sessions:
         return [session for known in self._of_loop.valuerefs() if (session := known()) is not None]
 
     def _leave_to_parent(self) -> None:
-        """Let a forked child begin without sessions. They must not be closed."""
+        """In a forked child, forget the parent's sessions without closing them: the parent still uses them."""
         _inherited.extend(self._sessions())
         self._of_loop, self._last = WeakValueDictionary(), None
 

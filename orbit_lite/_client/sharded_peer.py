@@ -26,14 +26,18 @@ _log = logging.getLogger("orbit_lite.shards")
 
 
 class ShardedPeer(ActorPeer):
-    """The main port of a node that may have shards. options: passed to `ActorPeer`."""
+    """A client for the actors of a node that may have shards. It calls the main port, and finds the shards' ports.
+
+    Args:
+        options: the other arguments of `ActorPeer`.
+    """
 
     def __init__(self, channel: PooledChannel, pool: ConnectionPool, probes: Probes, **options: Any) -> None:
         super().__init__(channel, **options)
         self.url = channel.endpoint.url
         #: Called with `urls` before the node's shards get other ports.
         self.on_new_ports: Callable[[set[str]], object] = lambda _: None
-        #: Called after that.
+        #: Called after the ports of the node's shards have been learned or replaced.
         self.on_described: Callable[[], object] = lambda: None
         self.limits: tuple[int | None, int | None] = None, None
         self._pool = pool
@@ -48,7 +52,7 @@ class ShardedPeer(ActorPeer):
         return {self.url, *(shard.url for shard in self._shards)}
 
     def limit(self, request: int | None, reply: int | None) -> None:
-        """See `ActorPeer`. Call it before the first call; it then applies to the shards, too."""
+        """Lower the size limits of requests and replies, for the shards too. Call it before the first call."""
         super().limit(request, reply)
         self.limits = request, reply
 
@@ -61,7 +65,10 @@ class ShardedPeer(ActorPeer):
         return shard if shard.port.is_usable() else self
 
     def crossed(self, home: str) -> bool:
-        """Return whether the home that a reply names is a shard of this node. If so, learn all shard ports."""
+        """Return whether a reply's home is a shard from 1 on, so that the call was forwarded within this node.
+
+        If so, start learning the ports of the node's shards.
+        """
         try:
             if not split_shard(NodeId.parse(home))[1]:
                 return False
@@ -98,14 +105,14 @@ class _Shard:
         self.ask = self._peer.ask
 
     def must_resend(self, call: bytes, error: OrbitError) -> bool:
-        """See `ActorPeer`. After a failed dial, `shard_for` returns the main port."""
+        """Return whether a failed call must be resent. After a failed dial it must, through the main port."""
         if isinstance(error, ConnectError):
             self.port.failed()
             return True
         return self._peer.must_resend(call, error)
 
     async def stream(self, call: bytes, *, timeout: float) -> AsyncGenerator[bytes, None]:
-        """See `ActorPeer`."""
+        """Call a streaming method on this shard, or on the main port if the shard is unreachable. Yield the replies."""
         began, peer = monotonic(), self._peer
         try:
             with deadline_scope(Deadline.after(timeout)):

@@ -47,7 +47,11 @@ _ATTEND = Method("/orbit.lite.Transactions/Attend", False, True, lite.AttendRequ
 
 
 class CoordinatingNode:
-    """A node that knows that this client is alive. hello: its answer to Attend."""
+    """A node that coordinates this client's transactions, and knows from an open Attend call that the client is alive.
+
+    Args:
+        hello: the node's first answer to that call.
+    """
 
     def __init__(
         self, coordinators: Coordinators, url: str, stub: lite.TransactionsStub, hello: lite.AttendResponse
@@ -68,7 +72,7 @@ class CoordinatingNode:
         return int((monotonic() + self._ahead) * 1000)
 
     def undo(self, number: int) -> None:
-        """Tell the node in the background that an attempt has ended."""
+        """Ask the node, in the background, to roll back the attempt with this number."""
         self._coordinators.tasks.spawn(self._undo(number), f"undo transaction at {self._url}")
 
     async def _undo(self, number: int) -> None:
@@ -94,7 +98,10 @@ class Coordinators:
         return len(self._found)
 
     async def find(self, url: str, timeout: float) -> CoordinatingNode:
-        """Return the node at this address as a coordinator. Raises OrbitError: then nothing has begun."""
+        """Return the coordinator at this URL, and open an Attend call to it if none is open.
+
+        Raises OrbitError. No transaction has begun then, so the caller may try another node.
+        """
         found = self._found.get(url)
         if found is None:
             found = self._found[url] = asyncio.get_running_loop().create_future()
@@ -130,7 +137,7 @@ class Coordinators:
             call.cancel()
 
     async def settle(self, transaction: str, url: str, timeout: float, *, is_final: bool = False) -> Outcome:
-        """Ask a node how a transaction ended. Raises OrbitError: then ask another one."""
+        """Ask the node at `url` how a transaction ended. Raises OrbitError, after which another node may be asked."""
         stub = lite.TransactionsStub(self._pool.channel(url, retry=False))
         try:
             reply = await stub.settle(lite.SettleRequest(transaction, is_final), timeout=timeout)
@@ -140,7 +147,7 @@ class Coordinators:
         return OutcomeConverter.from_proto(reply)
 
     async def close(self) -> None:
-        """Leave all nodes, which roll back the open attempts."""
+        """End the Attend calls to all nodes, which then roll back this client's open attempts."""
         await self.tasks.cancel()
 
 
@@ -150,10 +157,15 @@ async def _fail(error: OrbitError, _: float) -> None:
 
 @dataclass(eq=False, repr=False)
 class ClientRun:
-    """An attempt that a node coordinates for a client. Implements Run.
+    """The client's side of one attempt of a transaction, which a node coordinates. Implements `Run`.
 
-    owner: the client. choose: its `coordinator`. settle: asks any node how a transaction ended. id: the transaction's;
-    if the caller has chosen it, `begin` must follow. deadline: the monotonic time at which it must end.
+    Attributes:
+        owner: the client.
+        choose: chooses the coordinating node; see `OrbitClient.coordinator`.
+        settle: asks any node how a transaction ended.
+        id: the transaction's id. If the user has chosen it, `begin` must be called first.
+        since: when the transaction's first attempt began, in Unix milliseconds. None until a node is chosen.
+        deadline: the monotonic time at which the attempt must end.
     """
 
     owner: object
@@ -162,20 +174,27 @@ class ClientRun:
     id: str
     since: int | None
     deadline: float
-    #: See `Records.begin`; None: the node has not told it.
+    #: The log index that `Records.begin` has returned for this attempt, or None if the node has not reported it.
     begun: int | None = None
     afterwards: Sequence[Callable[[float], Awaitable[None]]] = ()
     _flaw: str = ""
-    _has_abandoned: bool = False  # a call
+    _has_abandoned: bool = False  # whether a call was abandoned, so that its effect is unknown
     _node: CoordinatingNode | None = None  # from the beginning until it has confirmed the end
     _number: int = 0
     _is_over: bool = False
     _beginning: asyncio.Lock | None = field(default_factory=asyncio.Lock)  # None: the attempt has begun
 
     async def begin(self, node: CoordinatingNode, first: int | None = None) -> Outcome:
-        """Begin before the first call. Return the transaction's outcome: if it has committed, nothing has begun.
+        """Begin the attempt at a node, before its first call.
 
-        first: see `Records.begin`. Raises OrbitError: then ask another node.
+        Args:
+            first: the `begun` of the transaction's first attempt, if this is a later one; see `Records.begin`.
+
+        Returns:
+            The transaction's outcome so far. If it has committed already, no attempt has begun.
+
+        Raises:
+            OrbitError: the attempt has not begun, and the caller may ask another node.
         """
         self._use(node)
         request = lite.BeginRequest(node.client, self._number, self.id, self.since or 0, first)
@@ -198,7 +217,10 @@ class ClientRun:
     async def invoke(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> Json:
-        """See `Joined.invoke`. The first call begins the attempt at the actor's home, and the others wait for it."""
+        """Call an actor's method within the transaction, and return its result.
+
+        The first call begins the attempt at the actor's home. Concurrent calls wait for the first.
+        """
         call = write_call(reference, method, render_arguments(args))
         if (beginning := self._beginning) is not None:
             async with beginning:
@@ -234,7 +256,7 @@ class ClientRun:
         return parse_result(reply.value, method=method)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """See `Joined.nest`."""
+        """Ask the coordinator to begin a nested transaction if `result` is None, or else to end it."""
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
@@ -245,11 +267,16 @@ class ClientRun:
         return await ask_to_nest(node.stub, request)
 
     def spoil(self, flaw: str) -> None:
-        """See `Joined.spoil`."""
+        """Make the later commit fail with TransactionAborted, whose message is `flaw`. The first flaw counts."""
         self._flaw = self._flaw or flaw
 
     async def commit(self, result: str) -> Outcome:
-        """See `Run.commit`."""
+        """Commit the attempt with this result, and return the outcome.
+
+        Raises:
+            TransactionAborted: the attempt has not committed.
+            TransactionInDoubt: the coordinator was lost, and no other node can tell the outcome.
+        """
         self._is_over = True
         if self._flaw:
             raise TransactionAborted(self._flaw, retryable=False)
@@ -283,7 +310,7 @@ class ClientRun:
         return outcome
 
     async def roll_back(self) -> None:
-        """See `Run.roll_back`."""
+        """Roll the attempt back, and wait for the coordinator. Raises TransactionAborted if that node was lost."""
         self._is_over = True
         if (node := self._node) is None:
             return
@@ -294,7 +321,7 @@ class ClientRun:
         self._node = None
 
     async def abandon(self) -> None:
-        """See `Run.abandon`."""
+        """End the attempt without waiting. If it is still open, the coordinator is asked to roll it back."""
         self._is_over = True
         node, self._node = self._node, None
         if node is not None:

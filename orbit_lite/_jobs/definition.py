@@ -29,7 +29,7 @@ _ALL_BUT_NAMES: Final = tuple(name for name in WRAPPER_ASSIGNMENTS if name not i
 
 
 class JobOptions(TypedDict, total=False):
-    """See `Jobs.job`."""
+    """The keyword options of `@jobs.job`. `Jobs.job` describes each of them."""
 
     name: str
     subprocess: bool
@@ -44,7 +44,11 @@ class JobOptions(TypedDict, total=False):
 
 
 def check_name(name: object, what: str) -> str:
-    """Return the name of a job or a group. Raises ConfigurationError."""
+    """Return `name` if it is a valid name for a job or a group, else raise ConfigurationError.
+
+    Args:
+        what: the thing that is named, for the message, such as "a job".
+    """
     if not isinstance(name, str) or not 0 < len(name) <= LONGEST_NAME or ":" in name or not name.isprintable():
         rule = f"has 1 to {LONGEST_NAME} printable characters, and no ':'"
         raise ConfigurationError(f"the name of {what} {rule}: got {quote(repr(name))}")
@@ -52,10 +56,13 @@ def check_name(name: object, what: str) -> str:
 
 
 class JobDefinition:
-    """A declared job. Raises ConfigurationError.
+    """A job's function and options, from which it makes the actor class that runs the job.
 
     Attributes:
-        name: that of its actor type: the group's name and its own.
+        name: the name of the job's actor type: the group's name, a dot, and the job's own name.
+
+    Raises:
+        ConfigurationError: the function, the name or an option is invalid.
     """
 
     def __init__(
@@ -94,11 +101,14 @@ class JobDefinition:
 
     @cached_property
     def method(self) -> Method:
-        """The class's workflow, as callers see it. Raises ConfigurationError for an annotation that cannot travel."""
+        """The description of the job's workflow method, with the types of its parameters and result.
+
+        Raises ConfigurationError for an annotated type that cannot be serialized.
+        """
         return cast(ActorType, actor_type_of(self.cls)).methods[_WORKFLOW].typed()
 
     def hosted_class(self) -> type:
-        """Return the class for a node. Raises ConfigurationError for a job that no caller could launch."""
+        """Return the actor class for a node to host. Raises ConfigurationError if no caller could launch the job."""
         _ = self.method
         return self.cls
 
@@ -118,7 +128,10 @@ class JobDefinition:
         return declared
 
     def _step_function(self) -> Callable[[_Call], Any]:
-        """Return a function with the job's return annotation, which says how the step saves its result."""
+        """Return the function that the job's step runs: on the event loop, in a thread, or in a worker process.
+
+        It has the job's return annotation, which says how the step saves its result.
+        """
 
         def on_thread(call: _Call) -> Any:
             return call.make()
@@ -140,7 +153,10 @@ class JobDefinition:
 
 
 class _Call:
-    """The step's argument. The engine does not look into it, so it is the same step after a change of parameters."""
+    """A job's function with its arguments, which is passed to the step as one opaque argument.
+
+    The workflow engine does not look into it, so the step keeps its identity when the job's parameters change.
+    """
 
     def __init__(self, function: Callable[..., Any], args: Sequence[Any], keywords: Mapping[str, Any]) -> None:
         self._function = function
@@ -164,7 +180,7 @@ def _check_function(function: Any) -> None:
 
 
 def _check_options(options: Mapping[str, Any]) -> None:
-    """Refuse at the import what the step would refuse only in each run."""
+    """Check a job's options when it is declared, so that a mistake fails at the import instead of in each run."""
     for name in options:
         if name not in JobOptions.__annotations__:
             raise ConfigurationError(f"there is no option `{name}`, only {', '.join(JobOptions.__annotations__)}")

@@ -17,11 +17,13 @@ FEEDER: Final = "__orbit_feeder__"
 
 
 class FedNode(NamedTuple):
-    """What a feeder may use, in the node's event loop.
+    """The parts of a node that a feeder may use, from the node's event loop.
 
     Attributes:
+        caller: calls actors, and so starts runs.
         takes_work: returns False while the node is cut off, or must start no run by itself.
-        has_host: returns whether a running member hosts an actor type. Else a start may wait long for a restart.
+        has_host: returns whether a running member hosts an actor type. If none does, starting a run may wait long
+            for a host to restart.
         members: returns the nodes of the cluster, running or not.
         threads: the node's `blocking_threads`.
     """
@@ -36,7 +38,7 @@ class FedNode(NamedTuple):
 
 #: Stops a feeder, and waits for its end for at most so many seconds.
 Stop: TypeAlias = Callable[[float], Awaitable[None]]
-#: Begins to feed, in the node's event loop. It returns None if there is nothing to stop.
+#: Starts a feeder in the node's event loop. Returns the function that stops it, or None if there is nothing to stop.
 Feeder: TypeAlias = Callable[[FedNode], Stop | None]
 
 #: Seconds for a feeder to end. Work that it has not handed over stays where it is.
@@ -44,7 +46,7 @@ _PATIENCE: Final = 1.0
 
 
 class Feeders:
-    """The running feeders of one node."""
+    """Starts and stops the feeders of a node's actor classes, which launch runs for work from outside the cluster."""
 
     def __init__(self, registry: ActorRegistry, node: FedNode) -> None:
         self._catalog = registry._catalog
@@ -53,7 +55,7 @@ class Feeders:
 
     @property
     def part(self) -> Part:
-        """List it after the parts that run actors, so that it stops before them."""
+        """The node's part for the feeders. List it after the parts that run actors, so that it stops before them."""
         return Part("feeders", start=self._start, drain=self._stop, close=self._stop)
 
     def _start(self) -> None:

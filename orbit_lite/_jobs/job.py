@@ -1,4 +1,4 @@
-"""`Job`: what `@jobs.job` makes of a function, and by which programs launch and find its runs."""
+"""`Job`: the object that `@jobs.job` makes of a function. Programs use it to launch and find the job's runs."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _Result = TypeVar("_Result")
 
 
 class LaunchOptions(TypedDict, total=False):
-    """See `Job.using`."""
+    """The keyword options of `Job.using`, which describes each of them."""
 
     id: str | UUID | int | None
     rerun: bool
@@ -88,9 +88,10 @@ class Job(Generic[_Parameters, _Result]):
         return job
 
     async def launch(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> WorkflowRun[_Result]:
-        """Start a run, and return its handle once a node has saved it. Raises OrbitError, as for wrong arguments.
+        """Start a run, and return its handle once a node has saved it. Raises OrbitError, also for wrong arguments.
 
-        In a workflow, this is a step that starts an independent run. In a transaction, it is a part of that.
+        In a workflow, this is a step that starts an independent run. In a transaction, the launch is a part of the
+        transaction.
         """
         context = _workflow_context()
         start = self._start(self._caller(context), args, keywords)
@@ -99,7 +100,7 @@ class Job(Generic[_Parameters, _Result]):
         return WorkflowRun(start.target, await self._save(start))
 
     def launch_sync(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> BlockingRun[_Result]:
-        """`launch` for synchronous code."""
+        """Start a run from synchronous code, and return its handle once a node has saved it. See `launch`."""
         refuse_blocking()
         route = self._router.route_to(self.name)
         start = self._start(route.caller, args, keywords)
@@ -120,7 +121,7 @@ class Job(Generic[_Parameters, _Result]):
         return WorkflowRun(self._target(self._caller(_workflow_context()), run_id), run_id)
 
     def get_run_sync(self, id: str | UUID | int) -> BlockingRun[_Result]:
-        """`get_run` for synchronous code."""
+        """Return the handle of the run with this id, for synchronous code. This calls no node."""
         return BlockingRun(self.get_run(id), self._router.route_to(self.name))
 
     async def _launch_and_wait(self, /, *args: _Parameters.args, **keywords: _Parameters.kwargs) -> _Result:

@@ -13,12 +13,13 @@ if TYPE_CHECKING:
 
 
 class Entry(NamedTuple):
-    """What a launch needs of a node.
+    """A node in this process through which jobs can be launched.
 
     Attributes:
+        caller: calls actors through the node.
         hosts: returns whether the node hosts an actor type.
-        is_in_memory: it is the node or the cluster of a test.
-        blocking: returns its client for synchronous code, if it needs one.
+        is_in_memory: whether it is a test's in-memory node or cluster.
+        blocking: returns the node's client for synchronous code. None if it needs no such client.
     """
 
     caller: ActorCaller
@@ -28,7 +29,7 @@ class Entry(NamedTuple):
 
 
 class LocalNodes:
-    """Any thread may use it. In a forked child it is empty."""
+    """The registry of the nodes that run in this process. Any thread may use it. In a forked child it is empty."""
 
     def __init__(self) -> None:
         self._entries: dict[ActorCaller, Entry] = {}
@@ -45,7 +46,7 @@ class LocalNodes:
         is_in_memory: bool = False,
         blocking: Callable[[], BlockingClient] | None = None,
     ) -> None:
-        """Let a node take launches; see `Entry`."""
+        """Register a node, so that jobs can be launched through it. `Entry` describes the arguments."""
         self._entries[caller] = Entry(caller, hosts, is_in_memory, blocking)
 
     def discard(self, caller: ActorCaller) -> None:

@@ -1,6 +1,6 @@
-"""Chooses the node or client through which a job is launched. The first of these that exists counts:
+"""Chooses the node or client through which a job is launched. The first of these that exists is used:
 
-1. that of the transaction around the running code;
+1. the node or client of the transaction around the running code;
 2. the node whose method, step or job is running, also in a worker process;
 3. a node in this process that hosts the job;
 4. a node in memory, so that no test reaches a real cluster;
@@ -27,10 +27,11 @@ _Result = TypeVar("_Result")
 
 
 class Route(NamedTuple):
-    """A way to a cluster.
+    """The node or client through which a job's calls reach a cluster.
 
     Attributes:
-        blocking: the client for synchronous code; None if the caller takes calls from any event loop.
+        caller: makes the calls.
+        blocking: the client that runs them for synchronous code. None if `caller` works from any event loop.
     """
 
     caller: ActorCaller
@@ -38,7 +39,7 @@ class Route(NamedTuple):
 
     @classmethod
     def through(cls, client: BlockingClient) -> Route:
-        """Return the route of a client."""
+        """Return a route that goes through this blocking client."""
         return cls(client._client._way(), client)
 
     def wait(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> _Result:
@@ -51,21 +52,21 @@ class Route(NamedTuple):
 
 
 def refuse_blocking() -> None:
-    """Raise ConfigurationError in a coroutine."""
+    """Raise ConfigurationError if a blocking method is called from a coroutine, whose event loop it would block."""
     refuse_coroutines(
         "await the asynchronous method, such as `launch` in place of `launch_sync`, or Django's `aenqueue`"
     )
 
 
 class Router:
-    """Finds routes, and has the client for those that leave the process."""
+    """Chooses the route for each launch of a group's jobs, and owns the client for a cluster outside this process."""
 
     @cached_property
     def _client(self) -> BlockingClient:
         return BlockingClient()
 
     def route_to(self, actor_type: str) -> Route:
-        """Return the route of the running code to the actors of a type."""
+        """Return the node or client through which the current code reaches the actors of a type."""
         scope = current_scope.get()
         if scope is not None and not scope.is_released:
             return Route(cast(ActorCaller, scope.run.owner))

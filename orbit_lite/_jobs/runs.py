@@ -1,6 +1,7 @@
-"""A run of one step, for a front end that has its own idea of a job, as Django has. Times are Unix milliseconds.
+"""Starts and inspects workflow runs of one step, for a front end that has its own kind of job, such as Django's tasks.
 
-The run's id is the key of its actor. Callers use `Start`, the actor uses `report`, and the step uses the rest.
+The run's id is the key of its actor. Callers use `Start`, the actor uses `report`, and the step uses the rest. Times
+are Unix milliseconds.
 """
 
 from __future__ import annotations
@@ -50,7 +51,11 @@ __all__ = [
 
 
 class Start:
-    """A run that is checked, and not yet saved. Raises OrbitError, as for arguments that are too large."""
+    """A request to start a run, which is validated but not yet saved.
+
+    Raises:
+        OrbitError: the request is invalid, for example because its arguments are too large.
+    """
 
     def __init__(
         self,
@@ -78,13 +83,14 @@ class Start:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunReport:
-    """What is saved of a run.
+    """The saved state of a job's run.
 
     Attributes:
-        args: None if they were too large to keep beside the result.
-        is_working: it waits neither in its queue nor for a retry.
-        began: when the attempt began that is under way; 0 if there is none.
-        ended: 0 while the run is open.
+        args: the run's arguments, or None if they were too large to keep beside the result.
+        failures: the failed attempts of the run's step.
+        is_working: whether the run is executing, and waits neither in its queue nor for a retry.
+        began: when the current attempt began, or 0 if none is under way.
+        ended: when the run ended, or 0 while it is open.
     """
 
     status: RunState
@@ -123,7 +129,7 @@ async def report(context: ActorContext) -> RunReport | None:
 
 
 def now(context: ActorContext) -> int:
-    """Return the time by the clock that dates an actor's run."""
+    """Return the current Unix milliseconds, by the same clock as the saved times of the actor's run."""
     return _host_of(context).now()
 
 
@@ -152,7 +158,10 @@ def is_last_attempt() -> bool:
 
 
 def has_timed_out() -> bool:
-    """Return whether the attempt's time limit has passed. In a worker it never has, since that ends the worker."""
+    """Return whether the current attempt's time limit has passed.
+
+    In a worker process this is always False, because a timeout ends the worker.
+    """
     step = current_step.get()
     return step is not None and step.limit.expired()
 
@@ -166,7 +175,7 @@ async def earlier_failures(context: ActorContext) -> list[Failure]:
 
 
 def earlier_failures_sync(context: ActorContext) -> list[Failure]:
-    """`earlier_failures` for the step's thread."""
+    """Return the failed attempts of the step. This blocks, and is for a step that runs in a thread."""
     if _is_first_attempt():
         return []
     return asyncio.run_coroutine_threadsafe(earlier_failures(context), _host_of(context).loop).result()
@@ -180,7 +189,7 @@ def _is_first_attempt() -> bool:
 async def call_in_worker(function: Callable[[], Any]) -> Any:
     """Call a function in a worker process, for a step that has had no effect so far.
 
-    Raises NotBegun if the node drains before a worker is free. The step must let that pass.
+    Raises NotBegun if the node drains before a worker is free. The step must not catch that error.
     """
     in_worker = in_subprocess(function)
     cast(StepJobs, current_step.get()).function = in_worker

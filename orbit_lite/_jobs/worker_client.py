@@ -1,6 +1,7 @@
 """The client through which a worker process launches jobs on its node.
 
-A launch by a step or a scheduled call is accepted work. The worker sends it as another node would; see `backlog.waits`.
+A launch by a step or a scheduled call belongs to work that the cluster has already accepted, so the node must not treat
+it as a client's new request. The worker therefore sends it as another node would; see `backlog.waits`.
 """
 
 from __future__ import annotations

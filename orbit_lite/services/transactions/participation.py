@@ -211,7 +211,10 @@ class TransactionPeers:
         return await ask_to_nest(await self._coordinator(attempt), request)
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """Ask an attempt's coordinator for the attempt's state. See `OtherCoordinators` for `wound` and for None."""
+        """Return an attempt's state from its coordinator, or None if the coordinator does not know the attempt.
+
+        With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
+        """
         stub = await self._peer(attempt.coordinator)
         context = TransactionContextConverter.to_proto(attempt)
         reply = await stub.ask(build(lite.AskRequest, transaction=context, wound=wound), timeout=_PATIENCE)
@@ -233,7 +236,7 @@ class TransactionPeers:
         return optional(fields(reply), "circle", TrailConverter.from_proto)
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        """Release an attempt's locks on the actors of the node `home`. Return whether the attempt had any there."""
+        """Release an attempt's locks on the node `home`. Return whether the attempt has held them throughout."""
         stub = await self._peer(home)
         reply = await stub.release(TransactionContextConverter.to_proto(attempt), timeout=_PATIENCE)
         return flag(fields(reply), "was_held")
