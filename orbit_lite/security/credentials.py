@@ -282,7 +282,7 @@ class ClusterCredentials:
         return True
 
     async def watch(self, interval: float = INTERVAL) -> None:
-        """Poll the files forever."""
+        """Reload the certificate files whenever they change, checking every `interval` seconds. Never returns."""
         while True:
             await asyncio.sleep(interval)
             await asyncio.to_thread(self.refresh)

@@ -181,7 +181,7 @@ def encode(entry: Entry) -> bytes:
 
 
 def decode(data: bytes) -> Entry:
-    """Read an entry. Raises ParseError."""
+    """Parse a log entry that `encode` wrote. Raises ParseError."""
     try:
         return read_entry(_CLASSES, data)
     except UNREADABLE as error:
@@ -290,7 +290,7 @@ class SecurityRecord:
     # ------------------------------------------------------------ entries
 
     def apply(self, _: int, data: bytes) -> bytes:
-        """Apply an entry."""
+        """Apply a committed log entry. Return its result, or `!` and the reason if the entry is refused."""
         try:
             return self._apply(decode(data)).encode()
         except OrbitError as error:

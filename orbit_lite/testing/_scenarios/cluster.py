@@ -20,9 +20,10 @@ _Check = TypeVar("_Check", bound=Callable[[], object])
 
 
 class SimulatedCluster(ActorAccess):
-    """A client of nodes that fail. It has `actor`, `transact`, `find`, `launch`, `watch` and `events`, like any other.
+    """A test's client of simulated nodes that fail at random.
 
-    A call without a short `timeout` is retried until the faults let it through, if that is safe.
+    Like any client, it has `actor`, `transact`, `find`, `launch`, `watch` and `events`. A call without a short
+    `timeout` is retried until the faults let it through, if that is safe.
     """
 
     def __init__(self, simulation: ScenarioSimulation) -> None:

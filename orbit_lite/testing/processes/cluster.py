@@ -172,7 +172,7 @@ class NodeProcess:
         return bytes(reply.value)
 
     def last_words(self) -> str:
-        """Return the end of its log."""
+        """Return the last characters of the node's log file."""
         return self.log.read_text(errors="replace")[-LAST_WORDS:] if self.log.exists() else ""
 
     def leaderships(self) -> list[int]:

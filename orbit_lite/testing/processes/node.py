@@ -46,7 +46,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def members(texts: Sequence[str]) -> dict[NodeId, str]:
-    """Return the addresses by node."""
+    """Parse texts of the form `ID=HOST:PORT`, and return the addresses by node."""
     return {NodeId.parse(name): address for name, _, address in (text.partition("=") for text in texts)}
 
 

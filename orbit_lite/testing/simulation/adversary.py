@@ -228,7 +228,7 @@ class _LeadersClient(SimulatedClient):
         return operation, command
 
     def _choose(self, leader: NodeId | None) -> None:
-        """Keep the target."""
+        """Do nothing: this client stays with the node that `begin_at` chose."""
 
     def _rest(self) -> None:
         self._is_waiting = False

@@ -288,7 +288,7 @@ class Faults:
         return f"{leader.name} → {target.name}"
 
     def _lost_store(self, who: float, *_: float) -> str:
-        """Restart a node under its id without its store, but only while a majority remembers everything."""
+        """Restart a node under its id with an empty store, but only if a majority keeps all its data."""
         node = self._node(who)
         others = [other for other in self.nodes if other is not node]
         if self.wiped or not all(other.is_up for other in self.nodes):

@@ -281,7 +281,7 @@ class SimulatedNode:
         self._arm()
 
     def _finish(self, ready: Ready, *, intact: bool) -> None:
-        """Do what follows the write: send, restore, apply, answer reads."""
+        """Handle a `Ready` once it is on disk: send its messages, restore, apply entries, and answer reads."""
         for sent in ready.requests:
             if self._trapped("between sends"):
                 return

@@ -75,7 +75,7 @@ class Log:
     # ------------------------------------------------------------ the core's duties
 
     def pump(self) -> None:
-        """Do what the core asks for. Call this after each input."""
+        """Send, save and apply what the Raft core has ready, and set its timer. Call this after each input."""
         core = self.core
         while core.has_ready():
             ready = core.ready()

@@ -75,11 +75,11 @@ class Node:
         self._tasks.spawn(self.directory.start(), "start")
 
     def register_anew(self) -> None:
-        """Register a changed description."""
+        """Announce the node with a changed port, so that it proposes its entry in the directory again."""
         self.directory.announce(replace(self._info, port=self._info.port + 1))
 
     def leave(self) -> None:
-        """End the actors, and say goodbye."""
+        """Deactivate all actors, and stop the directory cleanly."""
         self.is_leaving, self._promised = True, -math.inf
         self.actors.clear()
         self._tasks.spawn(self.directory.stop(), "stop")

@@ -59,7 +59,10 @@ class Phase:
 
 
 def run_fleet(nodes: int = 1_000, seed: int = 0) -> Generator[Phase, None, None]:
-    """Yield each phase as it ends. After each, every actor must answer. Raises Violation for a broken rule."""
+    """Simulate a large cluster, and yield the cost of each phase as the phase ends.
+
+    After each phase, every actor must answer. Raises Violation for a broken rule.
+    """
     fleet = _Fleet(nodes, seed)
     with running(fleet.cluster.world):
         yield fleet.measure("cold start", partial(fleet.start, fleet.names))
