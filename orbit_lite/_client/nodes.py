@@ -99,7 +99,7 @@ class Nodes:
         self._ways: dict[Member, Way[ShardedPeer]] = {}
         self._tasks = Tasks()
         self._lookout = _Lookout(self)
-        self._marked: dict[str, Way[ShardedPeer]] = {}  # by URL: learned nodes, until their last calls have ended
+        self._with_tokens: dict[str, Way[ShardedPeer]] = {}  # by URL: learned nodes, until their last calls have ended
         pool._metadata_for = self._metadata_for
         self.only: Way[ShardedPeer] | None = None
         #: The service config, and its rules for calls of actors; None = there is none.
@@ -180,7 +180,7 @@ class Nodes:
 
     def _add(self, member: Member) -> Way[ShardedPeer]:
         way = self._ways[member] = Way(member.channel.endpoint, self._peer(member.channel))
-        if self._marked.pop(way.peer.url, None) is not None:  # an entrance may be any node
+        if self._with_tokens.pop(way.peer.url, None) is not None:  # an entrance may be any node
             self.pool._renew_metadata()
         self._lookout.watch(way)
         return way
@@ -206,7 +206,7 @@ class Nodes:
         try:
             await self._drop(peer.urls)
         finally:
-            self._marked = {url: way for url, way in self._marked.items() if way.peer is not peer}
+            self._with_tokens = {url: way for url, way in self._with_tokens.items() if way.peer is not peer}
             self.pool._renew_metadata()
             await peer.close()
 
@@ -229,8 +229,8 @@ class Nodes:
             self._tasks.spawn(self._meet(home, node_id, way), f"meet {endpoint}")
 
     def _metadata_for(self, endpoint: Endpoint, _: bool) -> Metadata:
-        shards = (way for way in self._marked.values() if endpoint.url in way.peer.urls)
-        way = self._marked.get(endpoint.url) or next(shards, None)
+        shards = (way for way in self._with_tokens.values() if endpoint.url in way.peer.urls)
+        way = self._with_tokens.get(endpoint.url) or next(shards, None)
         return Metadata({TO_METADATA: way.membership_token}) if way is not None and way.membership_token else NOTHING
 
     async def _learn_token(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
@@ -242,7 +242,7 @@ class Nodes:
         except OrbitError:
             return False
         if self._entrance(home.endpoint) is None:
-            self._marked[home.peer.url] = home
+            self._with_tokens[home.peer.url] = home
             self.pool._renew_metadata()
         return True
 

@@ -23,7 +23,7 @@ from orbit_lite.node.parts import Part
 _EARLIER_RELEASES: Final = (None, "3", "4")
 
 
-def own_marks_part(actors: ActorSystem, records: Records) -> Part:
+def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
     """Let a shard use dormant recoveries, and return the part that compares them with the runs that it executes."""
     engine = actors._workflows.engine
     shared = actors._shared
@@ -62,7 +62,7 @@ def orphans_part(node_id: NodeId, directory: Directory, records: Records, *, has
     news = asyncio.Event()
 
     def checking_nodes() -> list[NodeInfo]:
-        return [view.node for view in directory.members() if _checks_own_marks(view)]
+        return [view.node for view in directory.members() if _checks_own_recoveries(view)]
 
     def checking_shards() -> list[NodeId]:
         return [shard for node in checking_nodes() for shard in _shards_of(node)]
@@ -86,7 +86,7 @@ def orphans_part(node_id: NodeId, directory: Directory, records: Records, *, has
     return Part("runs of lost nodes", start=start, close=tasks.cancel)
 
 
-def _checks_own_marks(member: NodeView) -> bool:
+def _checks_own_recoveries(member: NodeView) -> bool:
     tags = member.node.capabilities.tags
     return member.is_active and tags.get(SAVES_TAG) != "no" and tags.get(STEPS_TAG) not in _EARLIER_RELEASES
 

@@ -26,7 +26,7 @@ from orbit_lite.model._limits import STREAM_GRACE
 from orbit_lite.model.shards import node_of, split_shard
 from orbit_lite.node._launchers import KnownLaunchers
 from orbit_lite.node._local import IDS_TAG, Peers
-from orbit_lite.node._lost_runs import own_marks_part
+from orbit_lite.node._lost_runs import own_recoveries_part
 from orbit_lite.node.parts import Part
 from orbit_lite.node.settings.node_config import NodeConfig
 from orbit_lite.rpc import ConnectionPool, DrainResult, Server, ServerCall
@@ -174,7 +174,7 @@ class Hosting:
             Part(
                 "actors", start=actors.start, drain=actors.drain, share=0.9, close=actors.close, samples=actors.samples
             ),
-            own_marks_part(actors, records),
+            own_recoveries_part(actors, records),
         ]
 
 
