@@ -10,7 +10,7 @@ import asyncio
 from typing import Final, NoReturn
 
 from orbit_lite._actors.scheduled.corrections import ClockSteps
-from orbit_lite._actors.workflows.control.lost_runs import OwnMarks, fire_orphans, keep_checking
+from orbit_lite._actors.workflows.control.lost_runs import OwnRecoveries, fire_orphans, keep_checking
 from orbit_lite.actors import ActorSystem
 from orbit_lite.background import Tasks
 from orbit_lite.model import Directory, NodeId, NodeInfo, NodeView, Records
@@ -29,14 +29,14 @@ def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
     shared = actors._shared
     tasks = Tasks()
 
-    def may_mark() -> bool:
+    def may_be_dormant() -> bool:
         # Only a timed recovery lets a run notice what a node of another cluster has saved for it in the database.
         if engine.is_draining or (shared.database is not None and shared.database.has_strangers):
             return False
         return engine.has_runners()
 
     def start() -> None:
-        marks = OwnMarks(records, engine.recoveries, lambda: shared.ownership.permit() is not None)
+        recoveries = OwnRecoveries(records, engine.recoveries, lambda: shared.ownership.permit() is not None)
         steps = ClockSteps(records.now)
 
         async def check() -> bool:
@@ -44,12 +44,12 @@ def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
             workflows = actors._workflows.loaded
             if steps.take() and workflows is not None:
                 await workflows.reread_clock()
-            return await marks.check()
+            return await recoveries.check()
 
-        checks = keep_checking(check, engine.recoveries.marked, is_shared=lambda: shared.database is not None)
+        checks = keep_checking(check, engine.recoveries.dormant_written, is_shared=lambda: shared.database is not None)
         tasks.spawn(checks, "look for lost runs")
 
-    engine.recoveries.may_mark = may_mark
+    engine.recoveries.may_be_dormant = may_be_dormant
     return Part("lost runs", start=start, close=tasks.cancel)
 
 

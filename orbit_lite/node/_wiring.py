@@ -131,7 +131,7 @@ class Wiring(Generic[_Hosting]):
             node.registry._workflows,
             node.actors.invoke,
             self.records,
-            marks=self._deliveries,
+            deliveries=self._deliveries,
             check_clock=node._check_clock,
             members=self.homes.members,
             is_held=self._is_held,

@@ -44,7 +44,7 @@ class StepsService(lite.StepsBase):
         """Return the state of one attempt of a step. The report is empty if this process does not run the attempt."""
         check_node(current_call())
         asked = step_question
-        if asked.life != self._workflows.engine.runners.life:
+        if asked.life != self._workflows.engine.runners.incarnation:
             return lite.StepReport()
         key = asked.step, asked.digest, asked.attempts, asked.spent
         actor = actor_from_text(asked.actor)
@@ -104,7 +104,7 @@ class RunnerPeers:
         if has_restarted or founding not in ("", self._founding()):
             return Report()
         request = lite.StepQuestion(
-            question.life,
+            question.incarnation,
             self._membership.own(),
             actor_to_text(question.actor),
             question.run_id,

@@ -1,4 +1,4 @@
-"""The marked runs of a shard go on after its process was killed."""
+"""Runs with dormant recoveries go on after their shard's process was killed."""
 
 import asyncio
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from orbit_lite import OrbitNode, actor, workflow
-from orbit_lite._actors.workflows.activation.recoveries import mark_time
+from orbit_lite._actors.workflows.activation.recoveries import dormant_time
 from orbit_lite.model import AddressableReference
 from orbit_lite.model.shards import shard_id, shard_of
 from tests import needs
@@ -42,10 +42,10 @@ async def test_a_new_shard_finds_the_runs_of_its_killed_process(tmp_path, monkey
     async with OrbitNode(port=0, actors=[Errand], shards=2, shard_carrier="process", lease_duration=60) as node:
         files = [tmp_path / key for key in KEYS]
         runs = [await node.launch(node.actor(Errand, file.name).run, str(file)) for file in files]
-        due = mark_time(shard_id(node.node_id, 1))
-        marks = []
-        while len(marks) < len(KEYS) or not all(map(Path.exists, files)):
+        due = dormant_time(shard_id(node.node_id, 1))
+        dormant = []
+        while len(dormant) < len(KEYS) or not all(map(Path.exists, files)):
             await asyncio.sleep(0.1)
-            marks = await node._wiring.records._calls_at(due, len(KEYS))
+            dormant = await node._wiring.records._calls_at(due, len(KEYS))
         os.kill(int(files[0].read_text(encoding="ascii")), signal.SIGKILL)
         assert {await run.result(120) for run in runs} == {1}

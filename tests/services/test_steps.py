@@ -87,7 +87,7 @@ def question_for(node):
     engine = engine_of(node)
     [run] = engine.effects.stray_runs()
     [key] = engine.effects.of_run(*run)
-    return engine.runners.others.own_address(), Question(*run, key, engine.runners.life)
+    return engine.runners.others.own_address(), Question(*run, key, engine.runners.incarnation)
 
 
 async def test_a_member_gets_the_outcome_and_knows_when_the_runner_is_gone(start):

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final
 
 from orbit_lite._actors.queues.batcher import MAX_BATCH
-from orbit_lite._actors.queues.declaring import mark_time, queue_of
+from orbit_lite._actors.queues.declaring import queue_of, waiting_flag_time
 from orbit_lite._actors.queues.listing import is_known
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.scheduled.deliveries import Deliveries
@@ -32,34 +32,34 @@ _BATCH_INTERVAL: Final = 1.0
 
 
 async def audit(
-    records: Records, marks: Deliveries, workflows: Sequence[Method], has_queues: Callable[[], bool]
+    records: Records, deliveries: Deliveries, workflows: Sequence[Method], has_queues: Callable[[], bool]
 ) -> None:
     """Follow the marks of these workflows, for as long as there may be some.
 
     Args:
         has_queues: returns whether any member of the cluster declares a queue.
     """
-    audits = [_WorkflowAudit(records, marks, workflow) for workflow in workflows]
+    audits = [_WorkflowAudit(records, deliveries, workflow) for workflow in workflows]
     interval = _MIN_INTERVAL
     while True:
         await asyncio.sleep(interval)
         interval = min(2 * interval, _MAX_INTERVAL)
-        may_get_marks = has_queues()
+        may_get_flags = has_queues()
         with suppress(OrbitError):
             woken = 0
             for workflow_audit in audits:
                 woken += await workflow_audit.wake_lost_runs()
-            if not woken and not may_get_marks and interval >= _MAX_INTERVAL:
+            if not woken and not may_get_flags and interval >= _MAX_INTERVAL:
                 return
 
 
 class _WorkflowAudit:
     """The audit of one workflow's queued runs. Its methods may raise OrbitError."""
 
-    def __init__(self, records: Records, marks: Deliveries, workflow: Method) -> None:
+    def __init__(self, records: Records, deliveries: Deliveries, workflow: Method) -> None:
         self._records = records
-        self._marks = marks
-        self._due = mark_time(workflow)
+        self._deliveries = deliveries
+        self._due = waiting_flag_time(workflow)
         queue = queue_of(workflow)
         self._queue = None if queue is None else queue.name
         #: The numbers of the marks whose runs are known to name the right queue.
@@ -69,7 +69,7 @@ class _WorkflowAudit:
         """Wake the runs of the oldest marks for as long as one of them is lost. Return how many were woken."""
         woken = 0
         while True:
-            oldest = await self._marks.find(self._due, MAX_BATCH)
+            oldest = await self._deliveries.find(self._due, MAX_BATCH)
             if not oldest or not await self._is_any_lost(oldest):
                 return woken
             await self._records._fire(list(oldest), self._due, self._records.now())  # noqa: SLF001
@@ -78,15 +78,15 @@ class _WorkflowAudit:
                 return woken
             await asyncio.sleep(_BATCH_INTERVAL)
 
-    async def _is_any_lost(self, marks: Mapping[int, LaterCall]) -> bool:
+    async def _is_any_lost(self, flags: Mapping[int, LaterCall]) -> bool:
         """Return whether the run of one of these marks names the wrong queue, or the queue lacks the oldest run."""
-        self._checked.intersection_update(marks)
-        oldest = min(marks)
-        unchecked = {number: marks[number] for number in sorted(marks.keys() - self._checked | {oldest})}
+        self._checked.intersection_update(flags)
+        oldest = min(flags)
+        unchecked = {number: flags[number] for number in sorted(flags.keys() - self._checked | {oldest})}
         # Concurrent reads share their round trips to a database. Each call is ["wake", id].
-        reads = (saved_run(self._records, mark.target, json.loads(mark.arguments)[1]) for mark in unchecked.values())
-        for (number, mark), run in zip(unchecked.items(), await asyncio.gather(*reads), strict=True):
-            if run is None or run.ticket is None or not run.ticket.is_for(self._queue, actor_to_text(mark.target)):
+        reads = (saved_run(self._records, flag.target, json.loads(flag.arguments)[1]) for flag in unchecked.values())
+        for (number, flag), run in zip(unchecked.items(), await asyncio.gather(*reads), strict=True):
+            if run is None or run.ticket is None or not run.ticket.is_for(self._queue, actor_to_text(flag.target)):
                 return True
             if number == oldest and not await is_known(self._records, run.ticket):
                 return True

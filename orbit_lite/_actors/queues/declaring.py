@@ -70,7 +70,7 @@ def read_rate(rate: str) -> tuple[int, int]:
     raise ConfigurationError(f'the rate {rate!r} must be a number of runs and a period of up to a year, as in "100/1m"')
 
 
-def mark_time(workflow: Method) -> int:
+def waiting_flag_time(workflow: Method) -> int:
     """Return the time of the scheduled calls that mark a workflow's queued runs; see `audit`."""
     return QUEUED_RUN_DUES[crc32(workflow.label.encode())]
 

@@ -17,7 +17,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iter
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
-from orbit_lite._actors.runs import marks
+from orbit_lite._actors.runs import failure_flags
 from orbit_lite._actors.runs.layout import OPEN, RUNS
 from orbit_lite._actors.runs.query import FindRuns
 from orbit_lite._actors.runs.reading import latest_rows
@@ -38,13 +38,13 @@ _AT_ONCE: Final = 50
 #: Reads after which a listing answers with what it has.
 _READS = 100
 #: Scheduled calls of one time that a page sorts. With more of them, it walks the actors.
-_MAX_MARKS = 10_000
+_MAX_FLAGS = 10_000
 #: A walk of so many reads is worth a record that spares the next one.
 _LONG_WALK = 10
 #: After so many runs have ended on an event loop, it sees to the marks, so that no operator waits for that.
 _RUNS_PER_CHECK = 100
 #: Commits of a missing mark that a busy actor may overtake.
-_MAX_MARK_ATTEMPTS: Final = 10
+_MAX_FLAG_ATTEMPTS: Final = 10
 #: A key after the ids of all runs, since UTF-8 has no such byte.
 _END: Final = b"\xff"
 
@@ -104,40 +104,40 @@ class RunLister:
         start = _position(asked.after) if asked.after else None
         if start is not None and asked.actor_type not in ("", start.actor.addressable_type):
             raise ParseError(f"{quote(asked.after)!r} is the cursor of another listing")
-        has_marks = wanted <= marks.MARK_TIMES.keys()
-        marked = await self._marked(records, asked, wanted, start) if has_marks else None
-        if marked is not None:
-            page, _ = await _page_of(_read_marked(records, marked), asked, wanted)
+        has_flags = wanted <= failure_flags.FLAG_TIMES.keys()
+        flagged = await self._flagged(records, asked, wanted, start) if has_flags else None
+        if flagged is not None:
+            page, _ = await _page_of(_read_flagged(records, flagged), asked, wanted)
             return page
         page, reads = await _page_of(_walk(records, asked, wanted, start), asked, wanted)
-        if has_marks and (reads >= _LONG_WALK or not self.is_upgraded()):
+        if has_flags and (reads >= _LONG_WALK or not self.is_upgraded()):
             self._check_soon(records)
         return page
 
-    async def _marked(
+    async def _flagged(
         self, records: Records, asked: FindRuns, wanted: Collection[str], start: _Position | None
     ) -> list[tuple[AddressableReference, list[bytes]]] | None:
         """Return the keys of the marked runs that are left, by actor, in order. None: the marks are of no use."""
-        if not self.is_upgraded() or (await marks.saved_verdict(records)).state != marks.COMPLETE:
+        if not self.is_upgraded() or (await failure_flags.saved_verdict(records)).state != failure_flags.COMPLETE:
             return None
         keys: defaultdict[AddressableReference, set[bytes]] = defaultdict(set)
-        for time in (time for status in wanted for time in marks.MARK_TIMES[status]):
-            calls = await records._calls_at(time, _MAX_MARKS)  # noqa: SLF001  # no part of the released port
-            if calls is None or len(calls) == _MAX_MARKS:
+        for time in (time for status in wanted for time in failure_flags.FLAG_TIMES[status]):
+            calls = await records._calls_at(time, _MAX_FLAGS)  # noqa: SLF001  # no part of the released port
+            if calls is None or len(calls) == _MAX_FLAGS:
                 return None
-            for mark in filter(marks.is_mark, calls):
-                run_id = marks.marked_id(mark)
-                is_asked = asked.actor_type in ("", mark.target.addressable_type) and asked.run_id in ("", run_id)
-                if is_asked and asked.actor in (None, mark.target):
-                    keys[mark.target].add(run_id.encode())
+            for flag in filter(failure_flags.is_failure_flag, calls):
+                run_id = failure_flags.flagged_run_id(flag)
+                is_asked = asked.actor_type in ("", flag.target.addressable_type) and asked.run_id in ("", run_id)
+                if is_asked and asked.actor in (None, flag.target):
+                    keys[flag.target].add(run_id.encode())
         order = await _order_of_actors(records)
-        marked = []
+        flagged = []
         for actor in sorted(keys, key=order):
             if start is None or order(actor) > order(start.actor):
-                marked.append((actor, sorted(keys[actor])))
+                flagged.append((actor, sorted(keys[actor])))
             elif actor == start.actor:
-                marked.append((actor, sorted(key for key in keys[actor] if key >= start.key)))
-        return marked
+                flagged.append((actor, sorted(key for key in keys[actor] if key >= start.key)))
+        return flagged
 
     # ------------------------------------------------------------ missing marks
 
@@ -149,45 +149,49 @@ class RunLister:
 
     def _check_soon(self, records: Records) -> None:
         if self._check is None or self._check.done():
-            self._check = self._spawn(self._check_marks(records), "mark failed and paused runs")
+            self._check = self._spawn(self._check_flags(records), "mark failed and paused runs")
 
-    async def _check_marks(self, records: Records) -> None:
+    async def _check_flags(self, records: Records) -> None:
         is_upgraded = self.is_upgraded()
         try:
-            await (_complete_marks(records) if is_upgraded else marks.distrust_marks(records))
+            await (_complete_flags(records) if is_upgraded else failure_flags.distrust_flags(records))
         except OrbitError as error:
             _log.info("listings of failed and paused runs read all runs, until these have their marks: %s", error)
         else:
             self._is_complete = is_upgraded
 
 
-async def _complete_marks(records: Records) -> None:
+async def _complete_flags(records: Records) -> None:
     """Give all runs their marks, and save that they have them, unless that is saved. Raises OrbitError."""
-    verdict = await marks.saved_verdict(records)
-    if verdict.state == marks.COMPLETE:
+    verdict = await failure_flags.saved_verdict(records)
+    if verdict.state == failure_flags.COMPLETE:
         return
     if not verdict.version:
-        verdict = await marks.begin_verdict(records)
+        verdict = await failure_flags.begin_verdict(records)
     await records.read([], is_fresh=True)
     if await records._calls_at(0, 1) is None:  # noqa: SLF001
         raise ClusterError("this node's records are outdated")
-    statuses = [*marks.MARK_TIMES]
+    statuses = [*failure_flags.FLAG_TIMES]
     async for runs, (actor, _) in _walk(records, FindRuns("", "", None, statuses), statuses, None):
         await asyncio.sleep(0)
         for run in runs:
-            if run.status in statuses and not await records.recorded(actor, marks.mark_of(actor, run).name):
-                await _add_mark(records, actor, run.id)
-    complete = Change(marks.MARKS, verdict.epoch, verdict.version, verdict.version + 1, marks.COMPLETE)
+            if run.status in statuses and not await records.recorded(
+                actor, failure_flags.failure_flag_of(actor, run).name
+            ):
+                await _add_flag(records, actor, run.id)
+    complete = Change(
+        failure_flags.VERDICT, verdict.epoch, verdict.version, verdict.version + 1, failure_flags.COMPLETE
+    )
     await records.commit(ChangeSet([complete]))
 
 
-async def _add_mark(records: Records, actor: AddressableReference, run_id: str) -> None:
+async def _add_flag(records: Records, actor: AddressableReference, run_id: str) -> None:
     """Mark a run without activating its actor. The commit counts only if the actor has not changed since the read."""
-    for attempts_left in reversed(range(_MAX_MARK_ATTEMPTS)):
+    for attempts_left in reversed(range(_MAX_FLAG_ATTEMPTS)):
         [actors] = await records.read([GetActors([actor])])
         [saved] = cast(ActorPage, actors).actors
         runs = _runs_in(await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=[run_id.encode()])))
-        later = [marks.mark_of(actor, run) for run in runs if run.status in marks.MARK_TIMES]
+        later = [failure_flags.failure_flag_of(actor, run) for run in runs if run.status in failure_flags.FLAG_TIMES]
         if not later:
             return
         try:
@@ -267,12 +271,14 @@ def _runs_in(page: RowPage) -> list[RunRow]:
 
 async def _order_of_actors(records: Records) -> Callable[[AddressableReference], bytes]:
     """Return the key by which a walk orders actors in this store."""
-    [page] = await records.read([ScanActors(marks.MARKS.addressable_type, with_records=False)])
+    [page] = await records.read([ScanActors(failure_flags.VERDICT.addressable_type, with_records=False)])
     encode = key_of if cast(ActorPage, page).is_by_id else str.encode
     return lambda actor: encode(actor_to_text(actor))
 
 
-def _read_marked(records: Records, marked: Sequence[tuple[AddressableReference, list[bytes]]]) -> AsyncIterator[_Read]:
+def _read_flagged(
+    records: Records, flagged: Sequence[tuple[AddressableReference, list[bytes]]]
+) -> AsyncIterator[_Read]:
     async def read(actor: AddressableReference, keys: list[bytes], start: bytes) -> tuple[Sequence[RunRow], bytes]:
         left = keys[keys.index(start) :]
         page = await latest_rows(records, actor, partial(GetRows, space=RUNS, keys=left[:_PAGE]))
@@ -280,7 +286,7 @@ def _read_marked(records: Records, marked: Sequence[tuple[AddressableReference, 
         return _runs_in(page), left[len(page.rows)] if has_more else _END
 
     return _read_all(
-        _Source(_Position(actor, keys[0]), len(keys), partial(read, actor, keys)) for actor, keys in marked if keys
+        _Source(_Position(actor, keys[0]), len(keys), partial(read, actor, keys)) for actor, keys in flagged if keys
     )
 
 

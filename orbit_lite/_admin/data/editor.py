@@ -14,8 +14,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple, TypeAlias
 
 from orbit_lite._actors.indexes.fields import shortened
+from orbit_lite._actors.runs.failure_flags import distrust_flags, lacks_failure_flag
 from orbit_lite._actors.runs.layout import RUNS
-from orbit_lite._actors.runs.marks import distrust_marks, lacks_mark
 from orbit_lite._admin.data.audit import AUDIT, MOST_NAMED, audit_actor, audit_state, new_audit_record
 from orbit_lite._admin.data.fences import Fences
 from orbit_lite._admin.node import Node
@@ -114,13 +114,13 @@ class Session:
             self.audit = audit
         finally:
             if any(map(_loses_failure_flags, edits)):
-                await distrust_marks(self.editor.journal)
+                await distrust_flags(self.editor.journal)
         return versions
 
 
 def _loses_failure_flags(edit: Edit) -> bool:
     """Return whether an edit may leave a failed or paused run without the failure flag by which listings find it."""
-    return RUNS in edit.spaces and lacks_mark(edit.actor, edit.spaces[RUNS].rows.values(), edit.later)
+    return RUNS in edit.spaces and lacks_failure_flag(edit.actor, edit.spaces[RUNS].rows.values(), edit.later)
 
 
 class _Found(NamedTuple):

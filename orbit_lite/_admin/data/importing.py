@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, cast
 
-from orbit_lite._actors.runs.marks import MARKS
+from orbit_lite._actors.runs.failure_flags import VERDICT
 from orbit_lite._actors.state import UNFINISHED
 from orbit_lite._admin.data.editor import Edit, Editor, Session
 from orbit_lite._admin.data.import_checks import Checks
@@ -126,7 +126,7 @@ class Import:
             self._start, self._has_export = 0 if part == END else self._line, True
             return ""
         load_json_strictly("", line.decode())  # else the last of two fields with one name would count
-        if part.actor == MARKS:  # release 0.3.0 exports it, and it is true only of its own cluster
+        if part.actor == VERDICT:  # release 0.3.0 exports it, and it is true only of its own cluster
             return ""
         if part.actor.addressable_type in OWN_TYPES:
             raise ParseError("nodes keep actors of this type for themselves")

@@ -11,8 +11,8 @@ import asyncio
 from functools import partial
 from typing import Final, cast
 
+from orbit_lite._actors.runs.failure_flags import run_call_name
 from orbit_lite._actors.runs.layout import FAILURES, OPEN, RUNS, SCHEDULES, SIGNALS, STEPS, TRACES, open_in
-from orbit_lite._actors.runs.marks import run_call_name
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.runs.states import ENDED

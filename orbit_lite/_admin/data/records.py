@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import astuple
 from functools import partial
 
-from orbit_lite._actors.runs.marks import MARKS, distrust_marks, is_mark
+from orbit_lite._actors.runs.failure_flags import VERDICT, distrust_flags, is_failure_flag
 from orbit_lite._actors.workflows.actions import operation_in
 from orbit_lite._actors.workflows.deliveries import is_paused_run
 from orbit_lite._admin.data.audit import AUDIT
@@ -36,7 +36,7 @@ _KINDS = "ilns"
 _RESOLUTIONS = AddressableReference("TransactionResolutions", StringKey("all"))
 _RESOLUTION_BYTES = 200_000
 #: The types of the records that nodes keep for themselves.
-OWN_TYPES = frozenset({AUDIT, MARKS.addressable_type, _RESOLUTIONS.addressable_type})
+OWN_TYPES = frozenset({AUDIT, VERDICT.addressable_type, _RESOLUTIONS.addressable_type})
 
 
 class RecordsAdministration:
@@ -136,8 +136,8 @@ class RecordsAdministration:
         """Drop a scheduled call, with all its repetitions. A running attempt continues. Raises OrbitError."""
         for call in await self._chosen(actor, name):
             await self._journal.update(lite.RecordedCallUpdate(number=call.number, is_cancelled=True))
-            if is_mark(call_from_proto(call)):
-                await distrust_marks(self._journal)
+            if is_failure_flag(call_from_proto(call)):
+                await distrust_flags(self._journal)
 
     async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
         """Try a scheduled call now, and retry it on failure as if it were new. Raises OrbitError."""

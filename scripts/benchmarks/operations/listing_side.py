@@ -12,9 +12,12 @@ from benchmarks import works
 from benchmarks.actors.queues_side import for_each
 from benchmarks.side import Command, serve
 from orbit_lite import ActorContext, InvocationFailed, OrbitNode, actor, workflow
-from orbit_lite._actors.runs.marks import COMPLETE, saved_verdict
+from orbit_lite._actors.runs import listing
 from orbit_lite.rpc import Channel
 from orbit_proto.orbit import lite
+
+#: The module `failure_flags`. Release 0.6.0, which a comparison may run, calls it `marks`.
+FLAGS = vars(listing).get("failure_flags") or vars(listing)["marks"]
 
 #: Listings of which the median counts.
 LISTINGS = 51
@@ -56,7 +59,7 @@ class Side:
 
         await for_each(iter(range(self._completed, completed)), fulfil)
         self._completed = completed
-        while (await saved_verdict(self._node._wiring.records)).state != COMPLETE:  # noqa: ASYNC110
+        while (await FLAGS.saved_verdict(self._node._wiring.records)).state != FLAGS.COMPLETE:  # noqa: ASYNC110
             await asyncio.sleep(0.1)  # until then a listing reads all runs, which would flatter the ratio
         return statistics.median([await self._time_one() for _ in range(LISTINGS)])
 

@@ -112,13 +112,13 @@ def _count_upkeep(monkeypatch):
         counts["recoveries" if is_recovery else "wakes"] += 1
         return when_due(operations, run_id, is_recovery=is_recovery)
 
-    async def count_marks(journal, position, limit):
+    async def count_dormant(journal, position, limit):
         calls = await calls_after(journal, position, limit)
-        counts["marks read"] += len(calls)
+        counts["dormant read"] += len(calls)
         return calls
 
     monkeypatch.setattr(Operations, "when_due", count_delivery)
-    monkeypatch.setattr(Journal, "_calls_after", count_marks)
+    monkeypatch.setattr(Journal, "_calls_after", count_dormant)
 
 
 @pytest.fixture
@@ -151,11 +151,11 @@ async def test_upkeep_does_not_grow_with_the_waiting_runs(node, method, runs):
     await asyncio.sleep(100)
     assert node.system._workflows.executions >= runs - 20
     assert counts["recoveries"] <= 20
-    assert 0 < counts["marks read"] <= 33 * 100
+    assert 0 < counts["dormant read"] <= 33 * 100
 
 
 @pytest.mark.parametrize("fault", ["kill", "restart"])
-def test_the_marked_runs_of_a_dead_node_go_on_as_soon_as_timed_runs(monkeypatch, fault):
+def test_the_runs_with_dormant_recoveries_of_a_dead_node_go_on_as_soon_as_timed_runs(monkeypatch, fault):
     async def seconds_to_recover(cluster):
         await launch(cluster, "work", range(15))
         await asyncio.sleep(1)
@@ -173,8 +173,8 @@ def test_the_marked_runs_of_a_dead_node_go_on_as_soon_as_timed_runs(monkeypatch,
         monkeypatch.setattr(recoveries, "_MAX_TIMED", max_timed)
         cluster = MemoryCluster(actors=[Stock, Order])
         seconds.append(cluster.play(seconds_to_recover(cluster)))
-    timed, marked = seconds
-    assert marked <= timed + 0.2
+    timed, dormant = seconds
+    assert dormant <= timed + 0.2
 
 
 @virtual_time
@@ -244,7 +244,7 @@ async def test_a_run_with_a_running_step_follows_a_clock_that_is_set(node, metho
 
 
 @virtual_time
-async def test_recoveries_are_timed_again_beside_a_member_that_knows_no_marks(node):
+async def test_recoveries_are_timed_again_beside_a_member_that_knows_no_dormant_ones(node):
     await launch(node, "work", range(30))
     await asyncio.sleep(3)
     records = node.system._shared.records

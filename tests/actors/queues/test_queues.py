@@ -390,7 +390,7 @@ async def test_runs_follow_a_deploy_from_behind_those_that_have_and_keep_their_a
     async with MemoryNode(actors=[new]) as node:
         await launch(node, new, "aa")
         await asyncio.sleep(20)
-        with monkeypatch.context() as patch:  # leave the marks as a rolling deploy does
+        with monkeypatch.context() as patch:  # leave the waiting flags as a rolling deploy does
             patch.setattr(audit, "_MIN_INTERVAL", 100)
             await node.restart(actors=[old])
             await launch(node, old, "bbb")

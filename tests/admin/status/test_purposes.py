@@ -19,7 +19,7 @@ from orbit_lite.model.records import FAILED_RUN_DUE, QUEUED_RUN_DUES, SCHEDULE_D
         ("remind", "[]", SCHEDULE_DUE, "", SCHEDULE_DUE),
     ],
 )
-def test_a_mark_shows_the_time_of_what_it_stands_for(method, arguments, due, purpose, next_time):
+def test_a_dormant_call_shows_the_time_of_what_it_stands_for(method, arguments, due, purpose, next_time):
     call = LaterCall("name", AddressableReference.of("Order", "a"), method, arguments, due)
     assert (purpose_of(call), next_time_of(RecordedCall(call, due))) == (purpose, next_time)
     assert next_time_of(RecordedCall(call, None)) is None

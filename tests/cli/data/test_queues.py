@@ -76,7 +76,7 @@ async def test_an_operator_pauses_a_queue_and_deletes_and_imports_its_runs(kind,
 
 
 @pytest.mark.parametrize("kind", ["raft", "postgres"])
-async def test_marked_runs_survive_an_import_and_the_loss_of_their_queue(kind, orbit, request, tmp_path, monkeypatch):
+async def test_flagged_runs_survive_an_import_and_the_loss_of_their_queue(kind, orbit, request, tmp_path, monkeypatch):
     async def ask(words):
         assert (await asyncio.to_thread(orbit, *words.split(), "-e", node.url, "--timeout", 50)).status == 0
 
@@ -84,7 +84,7 @@ async def test_marked_runs_survive_an_import_and_the_loss_of_their_queue(kind, o
         found = await list_queues(node.actors.transactions.records, {})
         return [(one["depth"], one["running"]) for one in found] == [(depth, running)]
 
-    async def is_marked():
+    async def is_flagged():
         [one] = await node.actors.transactions.records.recorded(AddressableReference.of("Mail", "b"))
         return one.call.due in QUEUED_RUN_DUES
 
@@ -95,7 +95,7 @@ async def test_marked_runs_survive_an_import_and_the_loss_of_their_queue(kind, o
     async with OrbitNode(port=0, actors=[Mail], **store) as node:
         await ask("queues pause mail")
         _, second = [await node.launch(node.actor(Mail, key).send) for key in "ab"]
-        await until(is_marked)
+        await until(is_flagged)
         await ask(f"actors export --actor Mail:b {tmp_path}/b")
         await second.cancel()
         await until(lambda: has(1, 0))

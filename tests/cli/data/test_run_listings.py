@@ -1,4 +1,4 @@
-"""Failed and paused runs are listed by their marks, with the same answer as a walk over all runs."""
+"""Failed and paused runs are listed by their failure flags, with the same answer as a walk over all runs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from orbit_lite import ActorContext, OrbitNode, actor, workflow
-from orbit_lite._actors.runs import listing, marks
+from orbit_lite._actors.runs import failure_flags, listing
 from orbit_lite._actors.workflows.activation import halting
 from orbit_lite._admin.page.runs import RunPages
 from orbit_lite._store.journal import Journal
@@ -76,11 +76,11 @@ class Shop:
         self.completed += count
         await asyncio.gather(*(self.node.actor(Order, f"c{number % actors}").fulfil("completed") for number in numbers))
 
-    async def has_all_marks(self) -> bool:
-        return (await marks.saved_verdict(self.records)).state == marks.COMPLETE
+    async def has_all_flags(self) -> bool:
+        return (await failure_flags.saved_verdict(self.records)).state == failure_flags.COMPLETE
 
-    async def until_marked(self) -> None:
-        while not await self.has_all_marks():  # noqa: ASYNC110
+    async def until_flagged(self) -> None:
+        while not await self.has_all_flags():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
 
     async def listed(self, *statuses: str, actor_type: str = "", only: Any = None, run_id: str = "") -> list[str]:
@@ -142,7 +142,7 @@ async def test_completed_runs_add_no_read_to_a_listing_of_failed_and_paused_ones
     costs = []
     for count in (RUNS_PER_CHECK, 40):
         await shop.complete(count, actors)
-        await shop.until_marked()
+        await shop.until_flagged()
         reads.clear()
         assert await shop.listed("failed", "paused") == ["Order c0 f", "Order c0 p"]
         assert [run.id async for run in shop.node.runs(Order.fulfil, status="failed")] == ["f"]
@@ -155,7 +155,7 @@ async def test_completed_runs_add_no_read_to_a_listing_of_failed_and_paused_ones
 
 
 @ON_BOTH_STORES
-async def test_marks_and_walks_give_the_same_runs_in_the_same_order(shop, monkeypatch):
+async def test_flags_and_walks_give_the_same_runs_in_the_same_order(shop, monkeypatch):
     monkeypatch.setattr(listing, "_READS", 2)
     for key in ("b", "a", "é", "x" * 900 + "1", "x" * 900 + "2"):
         await shop.add("failed", key, "2")
@@ -164,7 +164,7 @@ async def test_marks_and_walks_give_the_same_runs_in_the_same_order(shop, monkey
     await shop.add("failed", "a", cls=Refund)
     await shop.add("completed", "a", "1")
     await shop.node.get_run(shop.node.actor(Order, "b").fulfil, "3").terminate()
-    await shop.until_marked()
+    await shop.until_flagged()
 
     async def all_listings() -> list[list[str]]:
         return [
@@ -175,10 +175,10 @@ async def test_marks_and_walks_give_the_same_runs_in_the_same_order(shop, monkey
             await shop.listed("failed", run_id="1"),
         ]
 
-    marked = await all_listings()
-    assert [len(runs) for runs in marked] == [9, 1, 1, 3, 1]
-    monkeypatch.setattr(listing, "_MAX_MARKS", 1)
-    assert await all_listings() == marked
+    flagged = await all_listings()
+    assert [len(runs) for runs in flagged] == [9, 1, 1, 3, 1]
+    monkeypatch.setattr(listing, "_MAX_FLAGS", 1)
+    assert await all_listings() == flagged
 
 
 async def test_a_run_is_found_by_its_id_without_reading_other_runs(shop, reads, orbit):
@@ -195,79 +195,79 @@ async def test_a_run_is_found_by_its_id_without_reading_other_runs(shop, reads, 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("shop", ["shards"], indirect=True)
-async def test_every_shard_lists_by_marks(shop):
+async def test_every_shard_lists_by_flags(shop):
     await shop.add("failed", "a")
     await shop.complete(2 * RUNS_PER_CHECK, 10)
-    await shop.until_marked()
+    await shop.until_flagged()
     for number in range(6):
         assert await shop.node.actor(Order, f"c{number}").count_failed() == 1
 
 
-async def add_unmarked(shop: Shop, key: str) -> None:
+async def add_unflagged(shop: Shop, key: str) -> None:
     """Save a failed run as release 0.2.0 does."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(halting, "MARK_TIMES", {})
+        patch.setattr(halting, "FLAG_TIMES", {})
         await shop.add("failed", key)
 
 
 @ON_BOTH_STORES
-async def test_a_run_without_a_mark_is_listed_and_then_gets_its_mark(shop):
-    await add_unmarked(shop, "old")
+async def test_a_run_without_a_flag_is_listed_and_then_gets_its_flag(shop):
+    await add_unflagged(shop, "old")
     assert await shop.listed("failed") == ["Order old r"]
     await shop.complete(RUNS_PER_CHECK, 1)
-    await shop.until_marked()
+    await shop.until_flagged()
     assert await shop.listed("failed") == ["Order old r"]
     await shop.node.get_run(shop.node.actor(Order, "old").fulfil, "r").terminate()
     assert await shop.listed("failed") == []
 
 
-async def test_a_run_stays_listed_whatever_an_operator_does_to_its_mark(shop, monkeypatch):
+async def test_a_run_stays_listed_whatever_an_operator_does_to_its_flag(shop, monkeypatch):
     monkeypatch.setattr(listing, "_LONG_WALK", 1)
     await shop.add("failed", "a")
     await shop.add("paused", "b")
     await shop.listed("failed")
-    await shop.until_marked()
+    await shop.until_flagged()
     operator = shop.node._wiring.kept
     await operator.retry(AddressableReference.of("Order", "a"), "failed run r")
     assert await shop.listed("failed") == ["Order a r"]
     for key, name in (("a", "failed run r"), ("b", "workflow r")):
         await operator.cancel(AddressableReference.of("Order", key), name)
         assert await shop.listed("failed", "paused") == ["Order a r", "Order b r"]
-        await shop.until_marked()
+        await shop.until_flagged()
         assert await shop.listed("failed", "paused") == ["Order a r", "Order b r"]
 
 
-async def test_a_run_stays_listed_when_it_is_imported_without_a_mark_or_renamed(orbit, tmp_path, monkeypatch):
+async def test_a_run_stays_listed_when_it_is_imported_without_a_flag_or_renamed(orbit, tmp_path, monkeypatch):
     monkeypatch.setattr(listing, "_LONG_WALK", 1)
     async with OrbitNode(port=0, actors=[Order]) as old, OrbitNode(port=0, actors=[Refund]) as new:
-        await add_unmarked(Shop(old), "old")
+        await add_unflagged(Shop(old), "old")
         verdict = '{"type":"$runs","key":"marks","version":2,"state":{"is_complete":true}}\n'  # as 0.3.0 exports it
         (tmp_path / "export").write_text((await asker(orbit, old)("actors", "export")).out + verdict)
         shop = Shop(new)
         ask = asker(orbit, new)
         for number in range(RUNS_PER_CHECK):
             await shop.add("completed", "a", str(number), Refund)
-        await shop.until_marked()
+        await shop.until_flagged()
         assert "$runs" not in (await ask("actors", "export")).out
         assert (await ask("actors", "import", tmp_path / "export", "--force")).status == 0
         assert await shop.listed("failed") == ["Order old r"]
-        await shop.until_marked()
+        await shop.until_flagged()
         assert (await ask("actors", "rename", "Order", "Order2", "--yes")).status == 0
         assert await shop.listed("failed") == ["Order2 old r"]
 
 
 @pytest.mark.slow
-async def test_marks_are_trusted_after_a_restart_but_not_after_a_way_back(tmp_path):
+async def test_flags_are_trusted_after_a_restart_but_not_after_a_way_back(tmp_path):
     settings = {"port": 0, "node_id": "one", "data_dir": tmp_path, "actors": [Order]}
     async with OrbitNode(**settings, compatible_with="0.4.0") as node:  # later entries would end the way back
         await Shop(node).complete(RUNS_PER_CHECK, 1)
-        await Shop(node).until_marked()
+        await Shop(node).until_flagged()
     async with OrbitNode(**settings, compatible_with="0.3.0") as node:
         shop = Shop(node)
-        assert await shop.has_all_marks()
-        await add_unmarked(shop, "old")
+        assert await shop.has_all_flags()
+        await add_unflagged(shop, "old")
         assert await shop.listed("failed") == ["Order old r"]
-        while await shop.has_all_marks():  # noqa: ASYNC110
+        while await shop.has_all_flags():  # noqa: ASYNC110
             await asyncio.sleep(0.01)
     async with OrbitNode(**settings) as node:
         assert await Shop(node).listed("failed") == ["Order old r"]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from orbit_lite._actors.runs.marks import MARK_TIMES, mark_of
+from orbit_lite._actors.runs.failure_flags import FLAG_TIMES, failure_flag_of
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED, RunEvent, RunState
 from orbit_lite._actors.scheduled.schedule import first_time
@@ -38,8 +38,8 @@ def write_halt(host: RunWriter, run: RunRow) -> None:
         if len(run.arguments.encode()) + len(run.result.encode()) > LARGEST_RUN_VALUE:
             run.arguments = ""
         host.schedule_expiry(run.id, run.due)
-    if run.status in MARK_TIMES:
-        host.record(mark_of(host.reference, run))
+    if run.status in FLAG_TIMES:
+        host.record(failure_flag_of(host.reference, run))
     if run.has_claims:
         host.drop_claims_soon(run)
     host.rows.save(run)

@@ -25,8 +25,8 @@ from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.cell import Cell
 from orbit_lite._actors.calls.routing import Moved
+from orbit_lite._actors.runs.failure_flags import run_call_name
 from orbit_lite._actors.runs.links import Ticket
-from orbit_lite._actors.runs.marks import run_call_name
 from orbit_lite._actors.runs.rows import RunRow, StepRow, full_name
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.writers import Turns
@@ -199,7 +199,7 @@ class RunHost(RunWriter):
     def schedule_recovery(self, run_id: str, since: int) -> None:
         """Have a running run go on, if its execution is lost. since: when it began to run."""
         recoveries = self.engine.recoveries
-        due = recoveries.due(self.now(), since, self.engine.backlog, may_mark=self.is_on_loop)
+        due = recoveries.due(self.now(), since, self.engine.backlog, may_be_dormant=self.is_on_loop)
         self.schedule(run_call_name(run_id), due, "recover", run_id)
 
     # ------------------------------------------------------------ steps in other processes

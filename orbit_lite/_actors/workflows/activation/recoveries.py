@@ -28,7 +28,7 @@ _MAX_DELAY: Final = 15_000
 _DELAY_PER_WAITING_STEP: Final = 50
 
 
-def mark_time(shard: NodeId) -> int:
+def dormant_time(shard: NodeId) -> int:
     """Return the time of the marks of a node's shard."""
     return RUNNING_RUN_DUES[crc32(str(shard).encode())]
 
@@ -37,11 +37,11 @@ class Recoveries:
     """The executions of one actor system, and the times of their recoveries."""
 
     def __init__(self, shard: NodeId) -> None:
-        self.mark_time = mark_time(shard)
+        self.dormant_time = dormant_time(shard)
         #: Returns whether others would fire the marks after this node's death. A node replaces it before it starts.
-        self.may_mark: Callable[[], bool] = lambda: False
+        self.may_be_dormant: Callable[[], bool] = lambda: False
         #: Set whenever a turn writes a mark.
-        self.marked = asyncio.Event()
+        self.dormant_written = asyncio.Event()
         #: Whether an execution has failed since the last comparison of the marks began.
         self.has_loss = False
         #: By actor and run id. A run's next execution may begin before its last execution has ended.
@@ -67,7 +67,7 @@ class Recoveries:
         """Return whether a run is in memory."""
         return (actor, run_id) in self._executions
 
-    def due(self, now: int, since: int, backlog: int, *, may_mark: bool) -> int:
+    def due(self, now: int, since: int, backlog: int, *, may_be_dormant: bool) -> int:
         """Return the time of a run's next recovery.
 
         Args:
@@ -78,7 +78,7 @@ class Recoveries:
         delay = max(min((now - since) // 2, _MAX_DELAY), _MIN_DELAY)
         if len(self._executions) <= _MAX_TIMED:
             return now + delay
-        if may_mark and self.may_mark():
-            self.marked.set()
-            return self.mark_time
+        if may_be_dormant and self.may_be_dormant():
+            self.dormant_written.set()
+            return self.dormant_time
         return now + max(delay, backlog * _DELAY_PER_WAITING_STEP)

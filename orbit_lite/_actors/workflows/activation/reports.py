@@ -15,7 +15,7 @@ from typing import Final
 
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.queues.batcher import MAX_BATCH
-from orbit_lite._actors.queues.declaring import mark_time
+from orbit_lite._actors.queues.declaring import waiting_flag_time
 from orbit_lite._actors.queues.messages import TicketEvent, Wait
 from orbit_lite._actors.runs.links import CLAIM, Ticket
 from orbit_lite._actors.runs.rows import RunRow
@@ -27,7 +27,7 @@ from orbit_lite._values.methods import Method
 #: Milliseconds after which a run that has neither begun nor got its mark is reported again.
 REPORT_TIMEOUT: Final = 10_000
 #: Least milliseconds until a mark falls due while release 0.2.0, which has no audit, may come back.
-_MIN_MARK_DELAY: Final = 60_000
+_MIN_FLAG_DELAY: Final = 60_000
 
 
 def workflow_of(host: RunHost, run: RunRow) -> Method | None:
@@ -35,13 +35,13 @@ def workflow_of(host: RunHost, run: RunRow) -> Method | None:
     return host.cell.actor_type.methods.get(run.method.removesuffix(CLAIM))
 
 
-def mark_due(host: RunWriter, workflow: Method, ticket: Ticket, wait: Wait) -> int:
+def waiting_flag_due(host: RunWriter, workflow: Method, ticket: Ticket, wait: Wait) -> int:
     """Return the time of the mark that a run gets after its queue's answer; 0 if it gets none."""
     if wait is not Wait.LONG and (wait is not Wait.SHORT or host.now() - ticket.since < REPORT_TIMEOUT):
         return 0
     if host.engine.has_receipts():
-        return mark_time(workflow)
-    return host.now() + max(host.now() - ticket.since, _MIN_MARK_DELAY)
+        return waiting_flag_time(workflow)
+    return host.now() + max(host.now() - ticket.since, _MIN_FLAG_DELAY)
 
 
 @dataclass(eq=False, slots=True)
@@ -135,22 +135,22 @@ class Reports:
             elif run.status is RunState.QUEUED:
                 answers[ticket] = host.engine.batcher.notify(TicketEvent.ENTER, ticket), workflow_of(host, run)
 
-        marks: dict[Ticket, int] = {}
+        flags: dict[Ticket, int] = {}
         for ticket, (answer, workflow) in answers.items():
             wait = await answer
-            due = 0 if workflow is None else mark_due(host, workflow, ticket, wait)
+            due = 0 if workflow is None else waiting_flag_due(host, workflow, ticket, wait)
             if due:
-                marks[ticket] = due
+                flags[ticket] = due
 
-        def write_marks() -> None:
-            for ticket, due in marks.items():
+        def write_flags() -> None:
+            for ticket, due in flags.items():
                 report = batch[ticket]
                 if self._open[ticket] is report and not report.has_begun:  # else the run has another scheduled call
                     host.schedule_wake(ticket.run, due)
 
-        if marks:
-            await host.save(write_marks)
-        return len(marks) < len(answers)
+        if flags:
+            await host.save(write_flags)
+        return len(flags) < len(answers)
 
     async def _saved_runs(self, tickets: Mapping[Ticket, object]) -> dict[Ticket, RunRow | None]:
         """Return the runs of tickets, once those rows are durable."""

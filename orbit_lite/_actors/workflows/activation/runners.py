@@ -42,7 +42,7 @@ class Question(NamedTuple):
     actor: AddressableReference
     run_id: str
     key: AttemptKey
-    life: str = ""
+    incarnation: str = ""
     hold: float = 0.0
     is_cancelled: bool = False
 
@@ -88,7 +88,7 @@ class Runners:
         #: Seconds of silence after which a runner counts as gone.
         self.patience = 30.0
         #: Tells this actor system from all others, also after a restart.
-        self.life = secrets.token_hex(6)
+        self.incarnation = secrets.token_hex(6)
         #: By the uid of a run or the id of a ticket, the tasks that wait for its functions in other processes.
         self.late: dict[str, list[asyncio.Task[None]]] = {}
         self._tasks = Tasks()
@@ -98,7 +98,7 @@ class Runners:
         """Return this process, as a step's row names it; empty if nobody could ask it."""
         if not self._own and self.others is not None:
             address = self.others.own_address()
-            self._own = address and f"{self.life} {address}"
+            self._own = address and f"{self.incarnation} {address}"
         return self._own
 
     @property
@@ -116,8 +116,8 @@ class Runners:
         others = self.others
         if others is None:
             return Report()
-        life, _, address = runner.partition(" ")
-        question = question._replace(life=life)
+        incarnation, _, address = runner.partition(" ")
+        question = question._replace(incarnation=incarnation)
         # A runner that is cut off notices that within a tick, and must be the first to lose its patience.
         seconds = question.hold + self.patience + 2 * self.tick
         with suppress(TimeoutError):

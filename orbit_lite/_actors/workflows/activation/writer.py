@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from orbit_lite._actors.definition import ActorDefinition
-from orbit_lite._actors.runs.marks import run_call_name
+from orbit_lite._actors.runs.failure_flags import run_call_name
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.turns.activation import Activation

@@ -39,7 +39,7 @@ from orbit_lite._actors.turns.repeats import Repeats
 from orbit_lite._actors.workflows import messages
 from orbit_lite._actors.workflows.activation.engine import Engine
 from orbit_lite._actors.workflows.activation.queueing import give_ticket, schedule_check
-from orbit_lite._actors.workflows.activation.reports import mark_due
+from orbit_lite._actors.workflows.activation.reports import waiting_flag_due
 from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._actors.workflows.control.operations import expect_run, expire
 from orbit_lite._actors.workflows.control.starting import add_new_run, new_run
@@ -80,8 +80,10 @@ class ColdCalls:
         database = self._shared.database
         return self._is_possible and not self._engine.is_draining and (database is None or not database.has_strangers)
 
-    def _writer(self, actor_type: ActorDefinition, actor: AddressableReference, life: Life, state: bytes) -> RunWriter:
-        activation = Activation(actor, life, state, now=0.0)
+    def _writer(
+        self, actor_type: ActorDefinition, actor: AddressableReference, record: Life, state: bytes
+    ) -> RunWriter:
+        activation = Activation(actor, record, state, now=0.0)
         return RunWriter(self._engine, actor_type, activation, self._records, RunRows(activation, self._records))
 
     async def answer(self, call: ActorCall) -> RunView | None:
@@ -129,21 +131,21 @@ class ColdCalls:
     ) -> RunView | None:
         actor = call.reference
         request = messages.parse_run_request(operation, *arguments_of(call))
-        life = await self._records._peek(actor)  # noqa: SLF001
-        if life is None or not life.version:
+        record = await self._records._peek(actor)  # noqa: SLF001
+        if record is None or not record.version:
             return None
-        saved = await self._writer(actor_type, actor, life, b"").rows.run(request.run_id)
+        saved = await self._writer(actor_type, actor, record, b"").rows.run(request.run_id)
         run = expect_run(actor, saved, request, method)
-        return run.view() if run.status in ENDED and await self._is_confirmed(actor, life) else None
+        return run.view() if run.status in ENDED and await self._is_confirmed(actor, record) else None
 
-    async def _is_confirmed(self, actor: AddressableReference, life: Life) -> bool:
+    async def _is_confirmed(self, actor: AddressableReference, record: Life) -> bool:
         """Return whether a record is the latest one, and durable. Raises OrbitError."""
         if self._shared.database is not None:  # it may show a commit that its standby lacks; only a write waits for it
-            await self._records.commit(ChangeSet((Change(actor, life.epoch, life.version, life.version),)))
+            await self._records.commit(ChangeSet((Change(actor, record.epoch, record.version, record.version),)))
             return True
         [page] = await self._records.read([GetActors([actor])], is_fresh=True)
         [latest] = cast(ActorPage, page).actors
-        return (latest.epoch, latest.version) == (life.epoch, life.version)
+        return (latest.epoch, latest.version) == (record.epoch, record.version)
 
     # ------------------------------------------------------------ launches
 
@@ -176,10 +178,10 @@ class ColdCalls:
         is_plain = not start.waits and _PLAIN_OPTIONS.issuperset(start.placement or ())
         if not is_plain or call.attempt not in (Attempt.FIRST, Attempt.KEYED):
             return None
-        life = await self._records._peek(call.reference)  # noqa: SLF001
-        if life is None or life.epoch != UNCLAIMED:
+        record = await self._records._peek(call.reference)  # noqa: SLF001
+        if record is None or record.epoch != UNCLAIMED:
             return None
-        writer = self._writer(actor_type, call.reference, life, states.default)
+        writer = self._writer(actor_type, call.reference, record, states.default)
         salt = f"{self._shared.node_id} {self._engine.batcher.next_serial()}"
         run = await new_run(writer, workflow.name, start.run_id, start.arguments, key=call.id, salt=salt)
         ticket = await give_ticket(writer, run, queue, start.placement, is_new=True)
@@ -216,17 +218,17 @@ class ColdCalls:
         operation, run_id, *_ = arguments_of(call)
         if operation != "expire" or self._has_indexes(cell.actor_type):
             return False
-        life = await self._records._peek(actor)  # noqa: SLF001
+        record = await self._records._peek(actor)  # noqa: SLF001
         # The claim must precede that of any activation, which it would end.
-        if life is None or not life.version or cell.mailbox.state is not MailboxState.NEW or not cell.may_run():
+        if record is None or not record.version or cell.mailbox.state is not MailboxState.NEW or not cell.may_run():
             return False
-        life = await self._records.claim(actor)
-        writer = self._writer(cell.actor_type, actor, life, life.state or b"")
+        record = await self._records.claim(actor)
+        writer = self._writer(cell.actor_type, actor, record, record.state or b"")
         run = await writer.rows.run(str(run_id))
-        if run is None or run.status not in ENDED or life.index_keys:
+        if run is None or run.status not in ENDED or record.index_keys:
             return False
         is_all_gone = await expire(writer, run, has_state=cast(StateType, cell.actor_type.state).cls is not NoState)
-        writer.activation.keep(None if is_all_gone else life.state)
+        writer.activation.keep(None if is_all_gone else record.state)
         answers = Repeats().to_save(call, "null", cell.actor_type.methods)
         await self._records.commit(ChangeSet((writer.activation.change(*answers),)))
         return True
@@ -274,17 +276,17 @@ class _Launch:
     def _report(self, creation: asyncio.Task[int]) -> None:
         if not creation.cancelled() and creation.exception() is None:
             answer = self._writer.engine.batcher.notify(TicketEvent.ENTER, self._ticket)
-            answer.add_done_callback(partial(self._mark, creation.result()))
+            answer.add_done_callback(partial(self._add_waiting_flag, creation.result()))
 
-    def _mark(self, epoch: int, answer: asyncio.Future[Wait]) -> None:
+    def _add_waiting_flag(self, epoch: int, answer: asyncio.Future[Wait]) -> None:
         """Give a run that waits for long its mark. The store refuses that if the actor was used meanwhile."""
         settle([self._reported], None)
         writer = self._writer
-        due = mark_due(writer, self._workflow, self._ticket, answer.result())
+        due = waiting_flag_due(writer, self._workflow, self._ticket, answer.result())
         if due:
             version = self._change.version
-            mark = Change(writer.reference, epoch, version, version, later=(writer.wake(self._ticket.run, due),))
-            writer.records.commit(ChangeSet((mark,)))
+            flag = Change(writer.reference, epoch, version, version, later=(writer.wake(self._ticket.run, due),))
+            writer.records.commit(ChangeSet((flag,)))
 
 
 def arguments_of(call: ActorCall) -> Sequence[Json]:

@@ -13,7 +13,7 @@ from itertools import count
 from typing import Final
 
 from orbit_lite._actors.queues.batcher import Invoke
-from orbit_lite._actors.runs.marks import is_mark, marked_id
+from orbit_lite._actors.runs.failure_flags import flagged_run_id, is_failure_flag
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.scheduled.deliveries import Deliveries
 from orbit_lite.errors import OrbitError
@@ -25,7 +25,7 @@ _TICK: Final = 5.0
 #: So many of those looks pass between two reads of the marks, at most.
 _MAX_TICKS: Final = 12
 #: Parked calls that one read takes, the oldest first.
-_MAX_MARKS: Final = 10_000
+_MAX_FLAGS: Final = 10_000
 #: Runs that a node wakes at once.
 _AT_ONCE: Final = 16
 
@@ -42,7 +42,7 @@ class DeployWatch:
         self,
         programs: Mapping[str, str],
         records: Records,
-        marks: Deliveries,
+        deliveries: Deliveries,
         invoke: Invoke,
         *,
         members: Callable[[], Sequence[NodeView]],
@@ -50,7 +50,7 @@ class DeployWatch:
     ) -> None:
         self._programs = programs
         self._records = records
-        self._marks = marks
+        self._deliveries = deliveries
         self._invoke = invoke
         self._members = members
         self._is_held = is_held
@@ -72,19 +72,21 @@ class DeployWatch:
                     return
 
     async def _wake_all(self) -> None:
-        parked = await self._marks.find(0, _MAX_MARKS)
+        parked = await self._deliveries.find(0, _MAX_FLAGS)
         self._settled.intersection_update(parked)
-        marks = [(number, call) for number, call in parked.items() if number not in self._settled and is_mark(call)]
-        for start in range(0, len(marks), _AT_ONCE):
-            await asyncio.gather(*(self._wake(*mark) for mark in marks[start : start + _AT_ONCE]))
+        flags = [
+            (number, call) for number, call in parked.items() if number not in self._settled and is_failure_flag(call)
+        ]
+        for start in range(0, len(flags), _AT_ONCE):
+            await asyncio.gather(*(self._wake(*flag) for flag in flags[start : start + _AT_ONCE]))
 
-    async def _wake(self, number: int, mark: LaterCall) -> None:
-        program = self._programs.get(mark.target.addressable_type)
+    async def _wake(self, number: int, flag: LaterCall) -> None:
+        program = self._programs.get(flag.target.addressable_type)
         if program is None:
             return
         with suppress(OrbitError):  # the next read tries again
-            run = await saved_run(self._records, mark.target, marked_id(mark))
+            run = await saved_run(self._records, flag.target, flagged_run_id(flag))
             if run is not None and run.may_fit(program):
-                await self._invoke(mark.target, WORKFLOW, ["wake", run.id])
+                await self._invoke(flag.target, WORKFLOW, ["wake", run.id])
             else:
                 self._settled.add(number)

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
-from orbit_lite._actors.workflows.activation.recoveries import Recoveries, mark_time
+from orbit_lite._actors.workflows.activation.recoveries import Recoveries, dormant_time
 from orbit_lite.errors import OrbitError
 from orbit_lite.model import LaterCall, NodeId, Records
 from orbit_lite.model.records import RUNNING_RUN_DUES
@@ -67,7 +67,7 @@ async def keep_checking(
                 pause = _MIN_PAUSE
 
 
-class OwnMarks:
+class OwnRecoveries:
     """The check of one actor system's marks.
 
     Args:
@@ -88,23 +88,23 @@ class OwnMarks:
     async def check(self) -> bool:
         """Check the next page, and go on while runs are lost. Return whether there may be marks. Raises OrbitError."""
         recoveries = self._recoveries
-        due = recoveries.mark_time
-        has_marks = bool(self._position)
+        due = recoveries.dormant_time
+        has_dormant = bool(self._position)
         while self._may_run():
             if not self._position:
                 self._begin_comparison()
-            marks = await _page(self._records, due, self._position)
-            has_marks |= bool(marks)
-            may_stay = bool(marks) and recoveries.may_mark()
-            lost = [number for number, mark in marks.items() if not (may_stay and self._is_at_work(mark))]
+            dormant = await _page(self._records, due, self._position)
+            has_dormant |= bool(dormant)
+            may_stay = bool(dormant) and recoveries.may_be_dormant()
+            lost = [number for number, recovery in dormant.items() if not (may_stay and self._is_at_work(recovery))]
             await _fire(self._records, due, lost)
-            self._runs_left -= len(marks) - len(lost)
+            self._runs_left -= len(dormant) - len(lost)
             # Marks come in the order of their age. If more are at work than runs were in memory, the last one is new.
-            if len(marks) < _PAGE or self._runs_left < 0:
+            if len(dormant) < _PAGE or self._runs_left < 0:
                 self._position = 0
                 self._follows_loss = False
-                return has_marks
-            self._position = max(marks)
+                return has_dormant
+            self._position = max(dormant)
             if lost:
                 continue
             if not (self._follows_loss or recoveries.has_loss):
@@ -118,9 +118,9 @@ class OwnMarks:
         self._follows_loss |= self._recoveries.has_loss
         self._recoveries.has_loss = False
 
-    def _is_at_work(self, mark: LaterCall) -> bool:
-        _, run_id = json.loads(mark.arguments)
-        return self._recoveries.has_execution(mark.target, run_id)
+    def _is_at_work(self, recovery: LaterCall) -> bool:
+        _, run_id = json.loads(recovery.arguments)
+        return self._recoveries.has_execution(recovery.target, run_id)
 
 
 async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]]) -> None:
@@ -132,7 +132,7 @@ async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]
         if not following or following[0][0] not in RUNNING_RUN_DUES:
             return
         due = following[0][0]
-        kept = kept or set(map(mark_time, living()))
+        kept = kept or set(map(dormant_time, living()))
         if due in kept:
             due += 1
         else:

@@ -11,7 +11,7 @@ from orbit_lite._actors.call import ActorCall, current_call
 from orbit_lite._actors.calls import serving
 from orbit_lite._actors.calls.parameters import bind
 from orbit_lite._actors.collections.discovery import NoState
-from orbit_lite._actors.runs.marks import mark_of
+from orbit_lite._actors.runs.failure_flags import failure_flag_of
 from orbit_lite._actors.runs.problems import Problem, problem_of_waiting
 from orbit_lite._actors.runs.reading import saved_run
 from orbit_lite._actors.runs.rows import RunRow, RunView
@@ -253,7 +253,7 @@ class Operations:
             pass
         elif run.status is RunState.PAUSED:
             if not await self.steering.try_code(run):  # this call may have taken the place of its mark
-                self._host.record(mark_of(self._host.reference, run))
+                self._host.record(failure_flag_of(self._host.reference, run))
         elif run.status in ENDED:
             if await expire(self._host, run, has_state=not isinstance(self._host.turns.state.value, NoState)):
                 del self._host.cell.instance.state

@@ -61,10 +61,10 @@ _FAILURES_BEFORE_WARNING: Final = 6
 #: Failures between two warnings.
 _FAILURES_BETWEEN_WARNINGS: Final = 60
 #: Marks that one look reads.
-_MAX_MARKS: Final = 10_000
+_MAX_FLAGS: Final = 10_000
 
 
-class _Mark(NamedTuple):
+class _ScheduleFlag(NamedTuple):
     """The arguments of the scheduled call that marks a schedule.
 
     Attributes:
@@ -99,7 +99,7 @@ class Scheduler:
         invoke: Invoke,
         records: Records,
         *,
-        marks: Deliveries,
+        deliveries: Deliveries,
         check_clock: Callable[[], Awaitable[None]],
         members: Callable[[], Sequence[NodeView]],
         is_held: Callable[[], bool],
@@ -111,13 +111,13 @@ class Scheduler:
         self._declared = declared
         self._invoke = invoke
         self._records = records
-        self._marks = marks
+        self._deliveries = deliveries
         self._check_clock = check_clock
         self._members = members
         self._is_held = is_held
         self._is_left_to_stranger = is_left_to_stranger
         self._is_alone = is_alone
-        self._deploys = DeployWatch(declared.programs, records, marks, invoke, members=members, is_held=is_held)
+        self._deploys = DeployWatch(declared.programs, records, deliveries, invoke, members=members, is_held=is_held)
         self._watch: asyncio.Task[None] | None = None
         self._now = records.now
         self._tasks = Tasks()
@@ -149,7 +149,7 @@ class Scheduler:
             methods = self._catalog.types[name].methods.values()
             workflows += [method for method in methods if is_workflow(method.function)]
         if workflows:
-            self._spawn(audit(self._records, self._marks, workflows, self._has_queues), "audit of queued runs")
+            self._spawn(audit(self._records, self._deliveries, workflows, self._has_queues), "audit of queued runs")
             if self._watch is None or self._watch.done():
                 self._watch = self._spawn(self._deploys.run(is_alone=self._is_alone), "watch over paused runs")
 
@@ -247,8 +247,8 @@ class Scheduler:
             uptime = (self._now() - began) / 1000
             await asyncio.sleep(min(max(uptime / 4, _POLL_INTERVAL), _MAX_SLEEP))
             with suppress(OrbitError):
-                marks = await self._marks.find(SCHEDULE_DUE, _MAX_MARKS)
-                decided = [await self._cancel_if_removed(number, call, began) for number, call in marks.items()]
+                flags = await self._deliveries.find(SCHEDULE_DUE, _MAX_FLAGS)
+                decided = [await self._cancel_if_removed(number, call, began) for number, call in flags.items()]
                 if all(decided):
                     return
 
@@ -258,19 +258,19 @@ class Scheduler:
         Args:
             began: when this node has started.
         """
-        mark = _Mark(*json.loads(call.arguments))
+        flag = _ScheduleFlag(*json.loads(call.arguments))
         actor_type = call.target.addressable_type
         has_class = actor_type in self._catalog.types
-        if self._has_schedule(actor_type, mark.method) or (not has_class and mark.node != self._node):
+        if self._has_schedule(actor_type, flag.method) or (not has_class and flag.node != self._node):
             return True
-        if self._is_held() or self._is_declared(mark.version):
+        if self._is_held() or self._is_declared(flag.version):
             return False
         if not has_class:
             now = self._now()
-            is_missed = began < mark.due <= now
+            is_missed = began < flag.due <= now
             if now < began + _REGISTRATION_PERIOD and not is_missed:
                 return False
-        await self._marks.cancel(number)
+        await self._deliveries.cancel(number)
         return True
 
     def _has_schedule(self, actor_type: str, method: str) -> bool:

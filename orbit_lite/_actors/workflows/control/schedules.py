@@ -26,7 +26,7 @@ _FIRED: Final = "fired "
 async def take_proposal(host: RunHost, starter: Starter, proposal: ScheduleProposal) -> ScheduleState:
     """Move a schedule on, unless it differs from what the node has seen. Return the state in force. In a turn."""
     method = proposal.method
-    mark = f"schedule of {method}"
+    flag_name = f"schedule of {method}"
     state = proposal.proposed
     last_id = ""
     row = await host.rows.schedule(method)
@@ -34,7 +34,7 @@ async def take_proposal(host: RunHost, starter: Starter, proposal: SchedulePropo
         version, due, last_id = row
         saved = ScheduleState(version, due)
         if saved != proposal.seen:
-            if proposal.seen is not None or await host.records.recorded(host.reference, mark):
+            if proposal.seen is not None or await host.records.recorded(host.reference, flag_name):
                 return saved
             if saved.due > host.now():  # the schedule is back in the code
                 state = saved
@@ -52,7 +52,7 @@ async def take_proposal(host: RunHost, starter: Starter, proposal: SchedulePropo
     if run is not None:
         last_id = await _start_unless_open(host, starter, method, run, last_id)
     host.rows.save_schedule(method, [*state, last_id])
-    host.schedule(mark, SCHEDULE_DUE, "mark", method, *state, proposal.node)
+    host.schedule(flag_name, SCHEDULE_DUE, "mark", method, *state, proposal.node)
     return state
 
 

@@ -6,8 +6,8 @@ from hashlib import sha256
 
 from orbit_lite._actors.calls.parameters import bind
 from orbit_lite._actors.idempotency import reservation_id
+from orbit_lite._actors.runs.failure_flags import FLAG_TIMES, failure_flag_of
 from orbit_lite._actors.runs.links import Parent, Placement
-from orbit_lite._actors.runs.marks import MARK_TIMES, mark_of
 from orbit_lite._actors.runs.reading import saved_run, saved_trace
 from orbit_lite._actors.runs.rows import RunRow
 from orbit_lite._actors.runs.states import ENDED
@@ -164,8 +164,8 @@ class Starter:
         self._executions.discard(run.id)  # that of a terminated run may not have noticed yet
         await host.rows.rename(run, f"{run.id[:_KEPT_OF_ID]}~{run.uid}")
         host.schedule_expiry(run.id, run.due)
-        if run.status in MARK_TIMES:
-            host.record(mark_of(host.reference, run))
+        if run.status in FLAG_TIMES:
+            host.record(failure_flag_of(host.reference, run))
         if run.has_claims:
             host.drop_claims_soon(run)
 

@@ -50,7 +50,7 @@ class Strays:
 
     async def report(self, question: Question) -> Report:
         """Answer a question."""
-        if question.life != self._runners.life:
+        if question.incarnation != self._runners.incarnation:
             return Report()
         actor = question.actor
         run_id = question.run_id

@@ -18,8 +18,8 @@ from weakref import WeakValueDictionary
 from orbit_lite._actors.call import ActorCall
 from orbit_lite._actors.definition import ActorDefinition
 from orbit_lite._actors.queues.messages import TicketEvent
+from orbit_lite._actors.runs.failure_flags import run_call_name
 from orbit_lite._actors.runs.layout import RUNS, open_in
-from orbit_lite._actors.runs.marks import run_call_name
 from orbit_lite._actors.runs.rows import RunRow, RunView
 from orbit_lite._actors.runs.spaces import RunRows
 from orbit_lite._actors.runs.states import ENDED, UNDER_WAY
@@ -76,10 +76,10 @@ class UnhostedRuns:
     async def _attempt(self, call: ActorCall, message: messages.Message) -> RunView | None:
         actor = call.reference
         await self._records.read([], is_fresh=True)
-        life = await self._records._peek(actor)  # noqa: SLF001  # no part of the released port
-        if life is None or life.state == UNFINISHED:
+        record = await self._records._peek(actor)  # noqa: SLF001  # no part of the released port
+        if record is None or record.state == UNFINISHED:
             return None
-        edit = _Edit(self._engine, self._records, actor, life)
+        edit = _Edit(self._engine, self._records, actor, record)
         answer = await edit.apply(message, None if call.method == WORKFLOW else call.method.partition("$")[0])
         await edit.commit()
         return answer
@@ -88,24 +88,24 @@ class UnhostedRuns:
 class _Edit(RunWriter):
     """What one call changes in an actor. life: its record, which is claimed only if anything changes."""
 
-    def __init__(self, engine: Engine, records: Records, actor: AddressableReference, life: Life) -> None:
-        activation = Activation(actor, life, life.state or b"", now=0.0)
+    def __init__(self, engine: Engine, records: Records, actor: AddressableReference, record: Life) -> None:
+        activation = Activation(actor, record, record.state or b"", now=0.0)
         without_code = ActorDefinition(actor.addressable_type, object, {})
         super().__init__(engine, without_code, activation, records, RunRows(activation, records))
-        self._life = life
+        self._record = record
         self._is_deleted = False
         self._terminated: RunRow | None = None
 
     async def apply(self, message: messages.Message, method: str | None) -> RunView | None:
         """See `UnhostedRuns.serve`. method: the workflow that a caller has named."""
         match message:
-            case RunRequest() if self._life.version:
+            case RunRequest() if self._record.version:
                 run = expect_run(self.reference, await self.rows.run(message.run_id), message, method)
                 return await self._steer(run, message.action)
             case messages.Stop(run_id, action):
                 child = await self.rows.run(run_id)
                 return None if child is None else await self._steer(child, action)
-            case messages.EmptyInbox() if self._life.version:
+            case messages.EmptyInbox() if self._record.version:
                 return await self._empty_inbox()
             case (
                 messages.Due(run_id)
@@ -140,7 +140,7 @@ class _Edit(RunWriter):
             await stop_children(self, run, message.action, message.first)
         elif isinstance(message, messages.Due):
             self.unschedule(run_call_name(run_id))  # `expire` schedules it again if rows are left
-            has_state = self._life.state != _NO_STATE or bool(self._life.index_keys)
+            has_state = self._record.state != _NO_STATE or bool(self._record.index_keys)
             self._is_deleted = await expire(self, run, has_state=has_state)
         return True
 
@@ -167,7 +167,7 @@ class _Edit(RunWriter):
         claimed = await self.records.claim(self.reference)
         if not claimed.version:  # a record that holds only a claim would stay for ever
             await self.records.commit(ChangeSet((Change(self.reference, claimed.epoch, 0, 1),)))
-        self.activation.keep(None if self._is_deleted else self._life.state)
+        self.activation.keep(None if self._is_deleted else self._record.state)
         change = replace(self.activation.change(), epoch=claimed.epoch, index_keys=claimed.index_keys)
         await self.records.commit(ChangeSet((change,)))
         run = self._terminated

@@ -117,12 +117,12 @@ class StepAttempt(ABC):
     _late_thread = ""
     _waits_for_child = False
 
-    def __init__(self, progress: Progress, request: Request, step: Step, mark: int) -> None:
+    def __init__(self, progress: Progress, request: Request, step: Step, start_order: int) -> None:
         self.request = request
         self._progress = progress
         self._ledger = progress.ledger
         self._host = progress.ledger.host
-        self._mark = mark
+        self._start_order = start_order
         self._step = step
         self._number = 1 if request.row is None else request.row.attempts + 1
         #: The last row that the attempt has written.
@@ -248,7 +248,7 @@ class StepAttempt(ABC):
     async def _wait_for_children(self) -> bool:
         """Wait until the run's earlier children can get signals. Return whether the step may begin."""
         self._waits_for_child = True
-        await self._progress.starts.wait(self._mark, self._step.callee, self._is_wanted)
+        await self._progress.starts.wait(self._start_order, self._step.callee, self._is_wanted)
         self._waits_for_child = False
         return self._is_wanted()
 

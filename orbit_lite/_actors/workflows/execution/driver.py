@@ -193,11 +193,13 @@ class Driver:
 
     def _begin_attempt(self, request: Request) -> None:
         context = step_context(cast(Context, request.context))
-        self._tasks.attempts[request] = self._tasks.spawn(self._attempt, context, request, self.progress.starts.mark())
+        self._tasks.attempts[request] = self._tasks.spawn(
+            self._attempt, context, request, self.progress.starts.next_order()
+        )
 
-    async def _attempt(self, request: Request, mark: int) -> None:
+    async def _attempt(self, request: Request, start_order: int) -> None:
         step = request.step
-        attempt = _ATTEMPTS[step.place](self.progress, request, step, mark)
+        attempt = _ATTEMPTS[step.place](self.progress, request, step, start_order)
         await self._host.saved()  # a step begins only when its row and all earlier rows are durable
         self._under_way[attempt] = None
         try:

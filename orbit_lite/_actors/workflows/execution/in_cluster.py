@@ -376,8 +376,8 @@ class CallAttempt(_Transacting):
     #: The attempt's key in `RunHost.step_writers`.
     _token = ""
 
-    def __init__(self, progress: Progress, request: Request, step: Step, mark: int) -> None:
-        super().__init__(progress, request, step, mark)
+    def __init__(self, progress: Progress, request: Request, step: Step, start_order: int) -> None:
+        super().__init__(progress, request, step, start_order)
         self._has_receipts = self._host.engine.has_receipts()
         if self._has_receipts:
             self._call_class = ReceiptedStepCall

@@ -54,7 +54,7 @@ class ChildStarts:
         self._clock += 1
         self.unconfirmed[request] = _Start(self._clock)
 
-    def mark(self) -> int:
+    def next_order(self) -> int:
         """Return the time for `wait`, for a step that is due. All children up to now must have their rows."""
         self._clock += 1
         return self._clock

@@ -23,9 +23,9 @@ from orbit_lite.model.messages import WORKFLOW
 from orbit_lite.model.records import FAILED_RUN, FAILED_RUN_DUE
 
 #: The times at which the stores have the marks of each status. That of a paused run is due at once, and is then parked.
-MARK_TIMES: Final[Mapping[str, tuple[int, ...]]] = {RunState.FAILED: (FAILED_RUN_DUE,), RunState.PAUSED: (1, 0)}
+FLAG_TIMES: Final[Mapping[str, tuple[int, ...]]] = {RunState.FAILED: (FAILED_RUN_DUE,), RunState.PAUSED: (1, 0)}
 #: The record that says whether all runs have their marks.
-MARKS: Final = AddressableReference("$runs", StringKey("marks"))
+VERDICT: Final = AddressableReference("$runs", StringKey("marks"))
 #: Its state if they have,
 COMPLETE: Final = b'{"is_complete":true}'
 #: and if that is not known.
@@ -37,7 +37,7 @@ def run_call_name(run_id: str) -> str:
     return f"workflow {run_id}"
 
 
-def mark_of(actor: AddressableReference, run: RunRow) -> LaterCall:
+def failure_flag_of(actor: AddressableReference, run: RunRow) -> LaterCall:
     """Return the mark of a run that has failed or is paused."""
     if run.status is RunState.PAUSED:  # see `is_paused_run`
         return LaterCall(run_call_name(run.id), actor, WORKFLOW, render_arguments(["resume", run.id]), 0)
@@ -45,37 +45,37 @@ def mark_of(actor: AddressableReference, run: RunRow) -> LaterCall:
     return LaterCall(FAILED_RUN + run.id, actor, WORKFLOW, arguments, FAILED_RUN_DUE)
 
 
-def is_mark(call: LaterCall) -> bool:
+def is_failure_flag(call: LaterCall) -> bool:
     """Return whether a scheduled call stands for a run that has failed or is paused."""
     return call.method == WORKFLOW and call.due in (0, FAILED_RUN_DUE)
 
 
-def marked_id(mark: LaterCall) -> str:
+def flagged_run_id(flag: LaterCall) -> str:
     """Return the id of a mark's run."""
-    return str(json.loads(mark.arguments)[1])
+    return str(json.loads(flag.arguments)[1])
 
 
-def lacks_mark(actor: AddressableReference, rows: Iterable[bytes | None], calls: Iterable[LaterCall]) -> bool:
+def lacks_failure_flag(actor: AddressableReference, rows: Iterable[bytes | None], calls: Iterable[LaterCall]) -> bool:
     """Return whether one of these rows of runs needs a mark that is not among the calls."""
     names = {call.name for call in calls}
     runs = (RunRow.read(row) for row in rows if row is not None)
-    return any(run.status in MARK_TIMES and mark_of(actor, run).name not in names for run in runs)
+    return any(run.status in FLAG_TIMES and failure_flag_of(actor, run).name not in names for run in runs)
 
 
 async def saved_verdict(records: Records) -> SavedActor:
     """Return the record `MARKS`, which has version 0 if there is none. Raises OrbitError."""
-    [page] = await records.read([GetActors([MARKS])])
+    [page] = await records.read([GetActors([VERDICT])])
     return cast(ActorPage, page).actors[0]
 
 
 async def begin_verdict(records: Records) -> SavedActor:
     """Save that runs may lack their marks. The new epoch refuses any verdict that is under way. Raises OrbitError."""
-    life = await records.claim(MARKS)
-    await records.commit(ChangeSet([Change(MARKS, life.epoch, life.version, life.version + 1, _UNKNOWN)]))
-    return SavedActor(MARKS, epoch=life.epoch, version=life.version + 1, state=_UNKNOWN)
+    claimed = await records.claim(VERDICT)
+    await records.commit(ChangeSet([Change(VERDICT, claimed.epoch, claimed.version, claimed.version + 1, _UNKNOWN)]))
+    return SavedActor(VERDICT, epoch=claimed.epoch, version=claimed.version + 1, state=_UNKNOWN)
 
 
-async def distrust_marks(records: Records) -> None:
+async def distrust_flags(records: Records) -> None:
     """Have listings read all runs, until the missing marks are added. Raises OrbitError."""
     if (await saved_verdict(records)).version:
         await begin_verdict(records)
