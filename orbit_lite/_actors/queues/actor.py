@@ -45,9 +45,9 @@ _MAX_URGENT_CHECK_INTERVAL: Final = 60_000
 _MAX_CHECK_INTERVAL: Final = 3_600_000
 #: Milliseconds until a turn that has left work is continued, at least.
 _MIN_PAUSE: Final = 20
-#: Seconds before the actor of a holder that has halted is asked about it.
+#: Seconds to wait before asking the actor of a paused or ended run whether the run still needs its slot.
 _END_PATIENCE: Final = 0.2
-#: Waiting runs up to which their wait counts as short.
+#: With at most so many waiting runs, the wait counts as short.
 _SHORT_DEPTH: Final = 100
 #: The same for a fast queue.
 _SHORT_DEPTH_IF_FAST: Final = 1_000
@@ -60,12 +60,12 @@ _TICK: Final = json.dumps([QueueOperation.TICK])
 
 @dataclass
 class Pace:
-    """The state of a queue's actor; its line is in rows.
+    """The durable state of a queue's actor, which times its periodic check. The tickets are in separate rows.
 
     Attributes:
-        turns: how many turns have succeeded.
-        changed: when the last turn with a notification or a grant was.
-        due: when the tick is due; 0 if there is none.
+        turns: the number of turns that have succeeded.
+        changed: the time of the last turn with a notification or a grant.
+        due: the time of the next periodic check, the tick; 0 if none is scheduled.
     """
 
     turns: int = 0
@@ -83,7 +83,7 @@ class QueueActor:
         self._batcher = batcher
         #: The `Pace.turns` that `_line` agrees with. A turn that is rolled back leaves the two different.
         self._line_version: int | None = None
-        #: Whether the line had tickets when it was loaded. A restore may hold those.
+        #: Whether the line had tickets when it was loaded. They may come from a restored backup whose work is paused.
         self._has_old_runs = False
         #: The ids of the tickets whose grants are under way.
         self._granting: set[str] = set()
@@ -99,11 +99,12 @@ class QueueActor:
     # ------------------------------------------------------------ in a turn
 
     async def _serve(self, operation: str, limits: Any = None, news: str = "") -> list[Any]:
-        """Serve a `QueueOperation`, and return the fields of a `Reply`.
+        """Apply one `QueueOperation`, grant the free slots, and return the fields of a `Reply`.
 
         Args:
-            limits: the `Limits` that the caller's code declares. They count if this node's code has none.
-            news: the notifications, as text.
+            operation: the value of the `QueueOperation`.
+            limits: the `Limits` that the caller's code declares. They apply if this node's code lacks the queue.
+            news: the notifications, as `render_notifications` encodes them.
         """
         is_fresh = self._line_version != self.state.turns
         self._line_version = None
@@ -168,7 +169,7 @@ class QueueActor:
                 await self._put_off(ticket)
 
     async def _put_off(self, ticket: Ticket) -> None:
-        """Let others go before a run whose actor cannot be activated. A scheduled call has the run enter again."""
+        """Drop the ticket of a run whose actor cannot be activated, and schedule a call that queues the run again."""
         await self._line.drop(ticket)
         arguments = json.dumps(["wake", ticket.run])
         due = self._line.now + _MIN_CHECK_INTERVAL
@@ -180,11 +181,13 @@ class QueueActor:
         return self._batcher.is_held()
 
     def _schedule_tick(self, due: float, *, is_tick: bool) -> None:
-        """Schedule the next tick, unless an earlier one is scheduled. It also brings the queue back after a crash.
+        """Schedule the queue's next periodic turn, the tick, unless an earlier tick is scheduled.
+
+        The tick also reactivates the queue after a crash.
 
         Args:
             due: when the line can grant more without a notification; infinite for never.
-            is_tick: this turn uses up the scheduled tick.
+            is_tick: the running turn is the scheduled tick, so no tick is scheduled any more.
         """
         state = self.state
         now = self._line.now
@@ -199,7 +202,10 @@ class QueueActor:
             self._turns.schedule(LaterCall("tick", self._turns.activation.actor, WORKFLOW, _TICK, state.due))
 
     def _check_time(self) -> float:
-        """Return when to check the holders: the longer nothing has changed, the later. An idle queue needs no check."""
+        """Return when to compare the slot holders with their runs' rows next; infinite if the queue is idle.
+
+        The interval grows with the time since the queue's last change.
+        """
         line = self._line
         has_work = line.holders or (line.summary.depth and not line.summary.is_paused)
         if not has_work:
@@ -217,11 +223,13 @@ class QueueActor:
     async def _after_turn(
         self, line: Line, version: int, granted: Sequence[Ticket], to_check: Sequence[Ticket]
     ) -> None:
-        """Send the grants of a turn once it is durable, and then check holders.
+        """Wait until a turn is durable, then send its grants and check slot holders.
 
         Args:
-            line: the one that the turn has used.
-            version: of the activation, before the turn.
+            line: the `Line` that the turn has used.
+            version: the activation's version before the turn.
+            granted: the tickets that have got a slot in the turn.
+            to_check: the slot holders to compare with their runs' rows.
         """
         turns = self._turns
         was_rolled_back = line is not self._line or turns.activation.version == version
@@ -240,7 +248,7 @@ class QueueActor:
                     await self._check(ticket)
 
     async def _grant(self, ticket: Ticket) -> None:
-        """Tell a run of its slot, and tell the queue what has come of that."""
+        """Tell a run that it has a slot, and notify the queue of the run's answer."""
         try:
             answer = await self._batcher.invoke(actor_from_text(ticket.actor), WORKFLOW, ["grant", list(ticket)])
             event = TicketEvent(answer) if answer else TicketEvent.DROP
@@ -260,7 +268,7 @@ class QueueActor:
         return TicketEvent.BEGIN
 
     async def _check(self, ticket: Ticket) -> None:
-        """Compare a holder with its run's row, and make up for a lost call."""
+        """Compare a slot holder with its run's saved row, and repeat any grant or notification that was lost."""
         run = await self._saved_run(ticket, ticket.run)
         if run is None or not run.has_ticket(ticket):
             self._batcher.spawn(self._end_unless_kept(ticket))
@@ -272,7 +280,7 @@ class QueueActor:
             self._batcher.spawn(self._grant(ticket))
 
     async def _end_unless_kept(self, ticket: Ticket) -> None:
-        """Free the slot of a run that has halted, unless its actor answers that a thread of it still works."""
+        """Free the slot of a paused or ended run, unless its actor answers that a step's thread still runs."""
         await asyncio.sleep(_END_PATIENCE)  # usually the run's own notification is on its way
         if ticket.id not in self._line.holders or ticket.id in self._granting:
             return
@@ -285,12 +293,15 @@ class QueueActor:
             self._batcher.notify(TicketEvent.END, ticket)
 
     async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
-        """Return whether it is a claim whose run has halted, as on release 0.3.0. Another grant removes it."""
+        """Return whether a row is a claim (a call's placeholder in the queue) whose run has paused or ended.
+
+        Release 0.3.0 leaves such claims behind. Another grant removes the claim.
+        """
         if not run.is_claim or run.parent is None:
             return False
         owner = await self._saved_run(ticket, run.parent.run)
         return owner is None or owner.status not in UNDER_WAY
 
     async def _saved_run(self, ticket: Ticket, run_id: str) -> RunRow | None:
-        """Return a run of a ticket's actor."""
+        """Read a run of the ticket's actor from the store, or return None."""
         return await saved_run(self._turns.records, actor_from_text(ticket.actor), run_id)

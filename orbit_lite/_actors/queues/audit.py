@@ -1,8 +1,8 @@
 """Wakes the queued runs that their queue would never begin: after a deploy, a renaming, or the loss of its rows.
 
-No run polls. One that waits for long has a mark: a scheduled call that never falls due, at a time that stands for its
-workflow. A mark that no grant removes becomes the oldest. So a node reads only the oldest marks, however many runs
-wait: a batch of them, since a rolling deploy mixes the marks of two queues.
+No run polls. A run that waits for long has a *waiting flag*: a scheduled call that never falls due, at a time that
+stands for its workflow. A flag that no grant removes eventually becomes the oldest. So a node reads only the oldest
+flags, however many runs wait. It reads a whole batch, since a rolling deploy mixes the flags of two queues.
 """
 
 from __future__ import annotations
@@ -34,9 +34,14 @@ _BATCH_INTERVAL: Final = 1.0
 async def audit(
     records: Records, deliveries: Deliveries, workflows: Sequence[Method], has_queues: Callable[[], bool]
 ) -> None:
-    """Follow the marks of these workflows, for as long as there may be some.
+    """Periodically wake the queued runs of these workflows that their queue has lost.
+
+    Return once no run is woken and no member declares a queue any more.
 
     Args:
+        records: the store.
+        deliveries: finds the waiting flags, which are scheduled calls.
+        workflows: the workflows to audit.
         has_queues: returns whether any member of the cluster declares a queue.
     """
     audits = [_WorkflowAudit(records, deliveries, workflow) for workflow in workflows]
@@ -62,11 +67,15 @@ class _WorkflowAudit:
         self._due = waiting_flag_time(workflow)
         queue = queue_of(workflow)
         self._queue = None if queue is None else queue.name
-        #: The numbers of the marks whose runs are known to name the right queue.
+        #: The numbers of the waiting flags whose runs are known to name the right queue.
         self._checked: set[int] = set()
 
     async def wake_lost_runs(self) -> int:
-        """Wake the runs of the oldest marks for as long as one of them is lost. Return how many were woken."""
+        """Wake the longest-waiting runs in batches, while a batch has a run that its queue has lost.
+
+        Returns:
+            The number of runs that were woken.
+        """
         woken = 0
         while True:
             oldest = await self._deliveries.find(self._due, MAX_BATCH)
@@ -79,7 +88,10 @@ class _WorkflowAudit:
             await asyncio.sleep(_BATCH_INTERVAL)
 
     async def _is_any_lost(self, flags: Mapping[int, LaterCall]) -> bool:
-        """Return whether the run of one of these marks names the wrong queue, or the queue lacks the oldest run."""
+        """Return whether any of these waiting flags belongs to a run that its queue would never begin.
+
+        That is so if a run is missing or names the wrong queue or actor, or if the queue does not know the oldest run.
+        """
         self._checked.intersection_update(flags)
         oldest = min(flags)
         unchecked = {number: flags[number] for number in sorted(flags.keys() - self._checked | {oldest})}

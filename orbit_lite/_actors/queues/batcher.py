@@ -37,7 +37,7 @@ Invoke = Callable[[AddressableReference, str, Sequence[Any]], Awaitable[Any]]
 
 
 class _Pending(NamedTuple):
-    """A notification that its queue has not answered."""
+    """A notification that its queue has not answered yet, and the future for the answer."""
 
     notification: Notification
     answer: asyncio.Future[Wait]
@@ -48,15 +48,18 @@ class _Pending(NamedTuple):
 
 
 class Batcher:
-    """Takes the notifications of one actor system's runs to their queues, and owns the background tasks of both.
+    """Sends the notifications of one actor system's runs to their queues, in batches.
+
+    It also owns the background tasks that runs and queues use to talk to each other.
 
     Args:
-        find_queue: returns the queue of a name, if this node's code declares it.
+        invoke: calls a method of an actor anywhere in the cluster.
+        find_queue: returns the queue with a name, if this node's code declares it.
 
     Attributes:
-        is_held: returns whether a restore has paused the work that it has brought back. The node replaces it.
-        ask_if_held: takes the place of `is_held` in a shard that must ask shard 0.
-        long_queues: the queues whose last answer was that their runs wait for long.
+        is_held: returns whether the work from a restored backup is still paused. The node replaces this function.
+        ask_if_held: used instead of `is_held` in a shard that must ask shard 0.
+        long_queues: the names of the queues whose last reply has predicted a long wait.
     """
 
     def __init__(self, invoke: Invoke, find_queue: Callable[[str], Queue | None]) -> None:
@@ -86,7 +89,7 @@ class Batcher:
         return len(self._pending.get(queue, ()))
 
     def notify(self, event: TicketEvent, ticket: Ticket) -> asyncio.Future[Wait]:
-        """Tell a ticket's queue of an event. Nobody needs to await the answer."""
+        """Send a ticket's event to its queue. Return a future of the expected wait, which need not be awaited."""
         if ticket.queue not in self._pending:
             self._pending[ticket.queue] = []
             self.spawn(self._send(ticket.queue))
@@ -95,7 +98,7 @@ class Batcher:
         return answer
 
     async def _send(self, queue: str) -> None:
-        """Send batches until none is left, or a call fails."""
+        """Send a queue's pending notifications in batches, until none is left or a call fails."""
         actor = AddressableReference.of(QUEUE_TYPE, queue)
         limits = self.declared_limits(queue)
         backlog = self._pending[queue]
@@ -116,7 +119,10 @@ class Batcher:
                 pending.settle(Wait.UNKNOWN)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Do work outside of any turn. If it fails or the batcher is closed, a scheduled call makes up for it."""
+        """Run a coroutine in the background, outside any turn.
+
+        If the coroutine fails or the batcher is closed, a scheduled call repeats the work later.
+        """
         if self._is_closed:
             work.close()
             return
@@ -124,7 +130,7 @@ class Batcher:
         task.add_done_callback(lambda _: work.close(), context=Context())  # it may never begin
 
     async def close(self) -> None:
-        """End all work, and take no more."""
+        """Cancel all background tasks, and start no more."""
         self._is_closed = True
         await self._tasks.cancel()
 

@@ -1,4 +1,4 @@
-"""`Queue`, and what a caller says about a run's place in it."""
+"""`Queue`, with which users declare limits for runs, and the checks of a launch's `queue_key` and `priority`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ __all__ = ["Queue"]
 QUEUE_TYPE: Final = "orbit.Queue"
 #: The attribute of a workflow that has its queue.
 QUEUE: Final = "__orbit_queue__"
-#: Priorities go from its negative to it.
+#: Priorities range from -MAX_PRIORITY to MAX_PRIORITY.
 MAX_PRIORITY: Final = 2**31 - 1
 
 
@@ -61,7 +61,7 @@ class Queue:
 
 @lru_cache
 def read_rate(rate: str) -> tuple[int, int]:
-    """Return the runs and the milliseconds of a rate. Raises ConfigurationError."""
+    """Parse a rate such as "100/1m" into its number of runs and its period in ms. Raises ConfigurationError."""
     count, _, period = rate.partition("/")
     with suppress(ValueError, ConfigurationError):
         seconds = seconds_of(f"1{period}" if period.isalpha() else period, "rate")
@@ -71,7 +71,7 @@ def read_rate(rate: str) -> tuple[int, int]:
 
 
 def waiting_flag_time(workflow: Method) -> int:
-    """Return the time of the scheduled calls that mark a workflow's queued runs; see `audit`."""
+    """Return the due time, never reached, of the waiting flags of a workflow's queued runs; see `audit`."""
     return QUEUED_RUN_DUES[crc32(workflow.label.encode())]
 
 
@@ -81,7 +81,10 @@ def queue_of(method: Method | None) -> Queue | None:
 
 
 def place_of(key: object, priority: object) -> dict[str, Any]:
-    """Return those of `queue_key` and `priority` that are given, as they travel. Raises OrbitError."""
+    """Validate a launch's `queue_key` and `priority`, and return them as a JSON dict. Raises OrbitError.
+
+    A value that is None is left out.
+    """
     place: dict[str, Any] = {}
     if key is not None:
         key = str(key) if isinstance(key, UUID) or type(key) is int else key
@@ -107,5 +110,5 @@ class Limits(TypedDict, total=False):
 
 
 def limits_of(queue: Queue) -> Limits:
-    """Return the fields of a queue."""
+    """Return a queue's name and limits as the dict that is sent and saved."""
     return cast(Limits, vars(queue))

@@ -18,11 +18,11 @@ from orbit_lite._actors.runs.links import Ticket
 
 
 class Need(NamedTuple):
-    """What the first child of an idle lender needs besides the lender's slot.
+    """What a waiting child run needs before it can start in the slot of its lender, the run that awaits it.
 
     Attributes:
-        key: the child's queue key, whose rate must allow it.
-        needs_slot: that is not the lender's key, so the child needs a free slot of it.
+        key: the child's queue key, whose rate must allow the start.
+        needs_slot: the child's key differs from the lender's, so the child also needs a free slot of its own key.
     """
 
     key: str
@@ -30,7 +30,10 @@ class Need(NamedTuple):
 
 
 class IdleLenders:
-    """The uids of the idle lenders, grouped by need, so that one look at a key serves all who wait for it."""
+    """The uids of the idle lenders: runs that hold a slot while all their children wait in the same queue.
+
+    They are grouped by the `Need` of their first child, so that one check of a queue key serves the whole group.
+    """
 
     def __init__(self) -> None:
         #: None until the lender's first child has been read.
@@ -41,7 +44,7 @@ class IdleLenders:
         self._not_before: dict[Need | None, float] = {}
 
     def add(self, uid: str, need: Need | None = None) -> None:
-        """Add a lender that is new, or that `take_unread` has returned."""
+        """Add an idle lender under its child's need. With None, `take_unread` returns the lender later."""
         self._needs[uid] = need
         self._by_need.setdefault(need, {})[uid] = None
 
@@ -56,7 +59,7 @@ class IdleLenders:
             self._not_before.pop(need, None)
 
     def take_unread(self) -> Iterable[str]:
-        """Return the lenders whose needs are not known. The caller must `add` each with its need."""
+        """Take out the lenders whose needs are not known yet. The caller must `add` each again with its need."""
         return self._by_need.pop(None, ())
 
     def need_of(self, uid: str) -> Need | None:
@@ -64,13 +67,13 @@ class IdleLenders:
         return self._needs.get(uid)
 
     def due_needs(self, now: int) -> Iterator[Need]:
-        """Yield the needs that are not postponed, in turn."""
+        """Yield the needs that are not postponed, in round-robin order."""
         for need in self._by_need:
             if need is not None and self._not_before.get(need, 0) <= now:
                 yield need
 
     def first_with(self, need: Need) -> str:
-        """Return the lender that has had a need for longest."""
+        """Return the uid of the lender that has waited longest with this need."""
         return next(iter(self._by_need[need]))
 
     def postpone(self, need: Need, until: float) -> None:
@@ -78,18 +81,18 @@ class IdleLenders:
         self._not_before[need] = until
 
     def end_postponements(self) -> None:
-        """Let all needs be due."""
+        """Undo every `postpone`, so that `due_needs` yields all needs again."""
         self._not_before.clear()
 
     def note_served(self, uid: str) -> None:
-        """Let all other needs go before that of this lender, if it is one."""
+        """Move an idle lender's need to the end of the round-robin order. Do nothing for any other run."""
         need = self._needs.get(uid)
         if need is not None:
             self._by_need[need] = self._by_need.pop(need)
 
 
 class Holders:
-    """The tickets that have a slot. `in` takes a ticket's id."""
+    """The tickets that hold a slot of a queue. `in` and `[]` take a ticket's id."""
 
     def __init__(self) -> None:
         self.idle = IdleLenders()
@@ -156,14 +159,17 @@ class Holders:
         return ticket
 
     def count_waiting_children(self, lender: str, change: int) -> None:
-        """Note that more or fewer children of a run wait."""
+        """Add `change`, which may be negative, to the number of a run's children that wait in the queue."""
         self._waiting_children[lender] += change
         if not self._waiting_children[lender]:
             del self._waiting_children[lender]
         self._classify(lender)
 
     def _classify(self, uid: str) -> None:
-        """Note whether a run is lending, idle or neither. An idle one may have a new first child."""
+        """Recompute whether a run is lending its slot, is an idle lender, or neither.
+
+        An idle lender's need is reset, because it may have a new first child.
+        """
         self._lending.discard(uid)
         self.idle.discard(uid)
         if uid not in self._by_uid:
@@ -176,19 +182,19 @@ class Holders:
     # ------------------------------------------------------------ starts that the rates have yet to count
 
     def is_starting(self, ticket_id: str) -> bool:
-        """Return whether a ticket has a slot, and the rates have yet to count its start."""
+        """Return whether a ticket has a slot, but its start has not been counted against the rates yet."""
         return ticket_id in self._starting
 
     def note_start(self, ticket_id: str) -> None:
-        """Note that the rates have counted a start."""
+        """Record that a ticket's start has been counted against the rates."""
         del self._starting[ticket_id]
 
     def starting(self) -> int:
-        """Return how many holders are starting."""
+        """Return the number of slot holders whose start has not been counted against the rates yet."""
         return len(self._starting)
 
     def starting_with(self, key: str) -> int:
-        """Return how many holders of a queue key are starting."""
+        """Return the number of slot holders with this queue key whose start has not been counted yet."""
         return sum(starting_key == key for starting_key in self._starting.values())
 
     # ------------------------------------------------------------ slots
@@ -211,10 +217,13 @@ class Holders:
         return limit is not None and self.slots_of(key) >= limit
 
     def deadlocked_lender(self, key: str, limit: int | None) -> str | None:
-        """Return a lender that waits for itself through a full key, and for no holder that can go on, if there is one.
+        """Return the uid of an idle lender whose child can never get a slot of a full queue key, or None.
+
+        That is so if every holder of the key waits, directly or through other holders, only for full keys.
 
         Args:
-            limit: the slots of each key.
+            key: the queue key that has no free slot.
+            limit: the number of slots of each key.
         """
         awaited = [self._ids_by_key[key]]
         seen: set[str] = set()

@@ -44,21 +44,28 @@ _ORDERS: Final = {READY.name: READY, TIMED.name: TIMED}
 
 
 class Grants(NamedTuple):
-    """The tickets that have got a slot, and when more may follow without a notification; infinite for never."""
+    """The result of one round of granting slots.
+
+    Attributes:
+        tickets: the tickets that have got a slot.
+        due: the time at which more tickets may get a slot even without a notification; infinite for never.
+    """
 
     tickets: list[Ticket]
     due: float
 
 
 class _Timer(NamedTuple):
-    """When a queue key must be placed again."""
+    """A queue key, and the time at which to check again whether its first ticket may start."""
 
     due: float
     key: str
 
 
 class Line:
-    """One queue, over several turns. `load` comes first, and `save` ends each turn.
+    """The waiting tickets and slot holders of one queue, and the rules that choose the next ticket.
+
+    Call `load` once before all other methods, and `save` at the end of each turn.
 
     Attributes:
         now: the time of the running turn, which the caller sets.
@@ -74,7 +81,7 @@ class Line:
         self._last_grant_was_lent = False
 
     async def load(self) -> None:
-        """Read what stays in memory."""
+        """Read the summary, the slot holders and the counts of waiting children into memory."""
         self.summary = await self._table.get(SUMMARY) or Summary()
         async for child in self._table.scan(CHILDREN):
             self.holders.count_waiting_children(child.value.lender, 1)
@@ -82,7 +89,7 @@ class Line:
             self.holders.add(holder.value.ticket, is_starting=holder.value.is_starting)
 
     def save(self) -> None:
-        """Give the changes to the running turn."""
+        """Write the queue's changes into the running turn, which commits them."""
         self.summary.running = len(self.holders)
         self._table.put(SUMMARY, "", self.summary)
         self._table.flush()
@@ -94,7 +101,7 @@ class Line:
             self._void_times()
 
     def note_set_back(self) -> None:
-        """Let no rate hold a run back for more than its period, after the clock was set back."""
+        """Adjust the rates after the clock was set back, so that no run waits for longer than a rate's period."""
         self.summary.starts = up_to(self.summary.starts, self.now)
         self._void_times()
 
@@ -106,13 +113,17 @@ class Line:
     # ------------------------------------------------------------ notifications, which may come twice
 
     async def expect(self, tickets: Iterable[Ticket]) -> None:
-        """Prepare for notifications about these tickets, so that they share one read of the store."""
+        """Prefetch the rows of these tickets in one read, before their notifications are applied."""
         may_wait = [ticket for ticket in tickets if ticket.id not in self.holders]
         if len(may_wait) > 1:
             await self._table.read_ahead([(waiting_in(lane_of(ticket.key)), rank(ticket)) for ticket in may_wait])
 
     async def enter(self, ticket: Ticket) -> None:
-        """Let a ticket wait. If it waits already, it may get a lender in place of one that has no slot."""
+        """Add a ticket to the waiting tickets, unless it holds a slot or waits already.
+
+        A ticket that waits already takes the new copy's lender, if that lender holds a slot and the old lender does
+        not.
+        """
         if ticket.id in self.holders:
             return
         waiting = await self._waiting_copy(ticket)
@@ -123,7 +134,10 @@ class Line:
         self._add_waiting(ticket)
 
     async def begin(self, ticket: Ticket) -> None:
-        """Count a start. Counted at its grant, a delayed start could fall into a period that is full."""
+        """Count the start of a ticket's run against the rates.
+
+        The start is not counted at the grant, because a late start could then fall into a period that is full.
+        """
         if not self.holders.is_starting(ticket.id):
             return
         self.holders.note_start(ticket.id)
@@ -135,7 +149,7 @@ class Line:
         self._changed_keys[ticket.key] = None
 
     async def end(self, ticket: Ticket) -> None:
-        """Remove a ticket whose run may have begun."""
+        """Remove a ticket whose run may have begun, and count that start against the rates if it is not counted yet."""
         await self.begin(ticket)
         await self.drop(ticket)
 
@@ -153,7 +167,7 @@ class Line:
     # ------------------------------------------------------------ rows
 
     async def _waiting_copy(self, ticket: Ticket) -> Ticket | None:
-        """Return the queue's copy of a ticket, if it waits. That may have another lender."""
+        """Return the queue's saved copy of a waiting ticket, or None. The copy may name another lender."""
         return await self._table.get(waiting_in(lane_of(ticket.key)), rank(ticket))
 
     def _add_waiting(self, ticket: Ticket) -> None:
@@ -182,7 +196,7 @@ class Line:
         return lane
 
     async def _first(self, group: Group[Ticket]) -> Ticket:
-        """Return the first ticket of a group that has one."""
+        """Return the first ticket of a group of rows, which must not be empty."""
         row = await self._table.first(group)
         assert row is not None  # noqa: S101  # the group has a ticket
         return row.value
@@ -209,7 +223,7 @@ class Line:
         return not self.holders.is_full(key, self._slots_per_key)
 
     def _next_start_of_key(self, key: str, starts: list[Starts]) -> float:
-        """Return from when another run of a queue key may begin."""
+        """Return the earliest time at which the rates let another run with this queue key begin."""
         starting = self.holders.starting_with(key)
         # A grant to a busy actor holds a share of the queue's rate, so each key leaves half of that to the others.
         if 2 * starting >= self._queue_rate.runs:
@@ -219,10 +233,11 @@ class Line:
     # ------------------------------------------------------------ the orders of the queue keys
 
     async def _place(self, key: str, *, was_served: bool = False) -> bool:
-        """Put a queue key into the order in which it belongs now, and return whether it is ready.
+        """File a queue key under READY, TIMED or neither, as its limits now require. Return whether it is READY.
 
         Args:
-            was_served: it goes behind the other ready keys of its priority, instead of keeping its turn.
+            key: the queue key.
+            was_served: the key has just got a slot, so it moves behind the other ready keys of its priority.
         """
         lane_id = lane_of(key)
         old = await self._lane(lane_id)
@@ -269,7 +284,7 @@ class Line:
     # ------------------------------------------------------------ who is next
 
     async def grant(self, limit: int) -> Grants:
-        """Give slots to at most so many tickets."""
+        """Give slots to at most `limit` waiting tickets."""
         summary = self.summary
         granted: list[Ticket] = []
         for key in list(self._changed_keys):
@@ -302,7 +317,10 @@ class Line:
         return Grants(granted, self.now)
 
     def _goes_before(self, child: Ticket, other: Ticket) -> bool:
-        """Return whether a child goes before a ticket that gets a slot of its own. Both need the rate."""
+        """Return whether a child that shares its lender's slot starts before a ticket that takes a free slot.
+
+        The order matters because both count against the rate.
+        """
         if child.priority == other.priority:  # they take turns
             return not self._last_grant_was_lent
         return child.priority > other.priority
@@ -335,7 +353,10 @@ class Line:
         return None
 
     def _lender_for(self, need: Need) -> str | None:
-        """Return the lender whose child is next for a need. A child exceeds a key's limit only to end a deadlock."""
+        """Return the uid of the idle lender with this need whose child may start next, or None.
+
+        A child may exceed its key's concurrency limit only to end a deadlock.
+        """
         if need.needs_slot and not self._key_has_slot(need.key):
             return self.holders.deadlocked_lender(need.key, self._slots_per_key)
         return self.holders.idle.first_with(need)

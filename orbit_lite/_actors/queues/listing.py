@@ -25,12 +25,12 @@ class _SavedQueue(NamedTuple):
 
 
 async def holds_slot(records: Records, ticket: Ticket) -> bool:
-    """Return whether its queue has saved a slot for a ticket."""
+    """Return whether the saved rows of a ticket's queue show that the ticket holds a slot."""
     return await _first_saved(records, ticket.queue, HOLDERS.name + ticket.id) is not None
 
 
 async def is_known(records: Records, ticket: Ticket) -> bool:
-    """Return whether its queue has saved that a ticket waits, or that it holds a slot."""
+    """Return whether the saved rows of a ticket's queue show that the ticket waits or holds a slot."""
     return await _first_saved(records, ticket.queue, AGES.name + ticket.id, HOLDERS.name + ticket.id) is not None
 
 
@@ -50,7 +50,7 @@ async def holder_types(records: Records, queue: str) -> set[str]:
 
 
 async def _first_saved(records: Records, queue: str, *keys: str) -> bytes | None:
-    """Return the first of these rows that a queue has."""
+    """Return the value of the first of these keys that exists among a queue's saved rows, or None."""
     query = partial(GetRows, space=QUEUE, keys=[key.encode() for key in keys])
     page = await latest_rows(records, AddressableReference.of(QUEUE_TYPE, queue), query)
     return next((data for _, data in page.rows if data), None)

@@ -27,7 +27,7 @@ class QueueOperation(StrEnum):
 
 
 class TicketEvent(StrEnum):
-    """What has become of a ticket. A queue may hear of each event more than once."""
+    """An event in a run's passage through a queue. The queue may receive each event more than once."""
 
     #: Its run waits for a slot.
     ENTER = "enter"
@@ -42,26 +42,26 @@ class TicketEvent(StrEnum):
 
 
 class Notification(NamedTuple):
-    """One event of one ticket."""
+    """A message that tells a queue of one event of a run's ticket."""
 
     event: TicketEvent
     ticket: Ticket
 
 
 def render_notifications(notifications: Iterable[Notification]) -> str:
-    """Return notifications as one argument. It is JSON text, which is cheaper to copy than nested lists."""
+    """Encode notifications as one call argument: JSON text, which is cheaper to copy than nested lists."""
     return json.dumps(list(notifications))
 
 
 def parse_notifications(text: str) -> list[Notification]:
-    """Return the notifications in an argument, which may be empty."""
+    """Decode the text that `render_notifications` has made. An empty text has no notifications."""
     if not text:
         return []
     return [Notification(TicketEvent(event), Ticket(*fields)) for event, fields in json.loads(text)]
 
 
 class Wait(Enum):
-    """What a ticket can expect after its queue has heard of it."""
+    """How long a run can expect to wait for a slot, according to its queue's reply."""
 
     #: The same turn has granted it a slot.
     OVER = auto()
@@ -72,18 +72,18 @@ class Wait(Enum):
 
 
 class Reply(NamedTuple):
-    """The result of a turn of a queue's actor.
+    """A queue's reply to a call.
 
     Attributes:
-        is_wait_long: whether the tickets that are left will wait for long.
-        granted: the ids of the tickets that have got a slot in this turn.
+        is_wait_long: whether the tickets that still wait can expect a long wait.
+        granted: the ids of the tickets that have got a slot during this call.
     """
 
     is_wait_long: bool
     granted: list[str]
 
     def wait_of(self, ticket: Ticket) -> Wait:
-        """Return what a ticket of this turn can expect."""
+        """Return how long a ticket that was sent in this call can expect to wait for a slot."""
         if ticket.id in self.granted:
             return Wait.OVER
         return Wait.LONG if self.is_wait_long else Wait.SHORT

@@ -1,4 +1,4 @@
-"""Keeps a rate such as "100/1m" in every period, with a list of past starts that stays short.
+"""Enforces a rate such as "100/1m" over a sliding window, with a list of past starts that stays short.
 
 Times are Unix milliseconds.
 """
@@ -10,36 +10,40 @@ from typing import Final, NamedTuple
 
 from orbit_lite._actors.queues.declaring import read_rate
 
-#: The starts in one such part of a period count as if they were all its last, which bounds their list.
+#: A period is divided into so many parts. All starts in a part count as if they had the time of its last start, which
+#: bounds the list of starts.
 _PARTS: Final = 50
 
 
 class Starts(NamedTuple):
-    """So many runs have begun at a time, or shortly before."""
+    """A number of runs that have begun at `time` or shortly before."""
 
     time: int
     runs: int
 
 
 def up_to(starts: list[Starts], now: int) -> list[Starts]:
-    """Return the starts, with those after now as if they were now: the clock was set back."""
+    """Return the starts with all future times moved back to `now`. This is needed after the clock was set back."""
     late_runs = sum(earlier.runs for earlier in starts if earlier.time > now)
     return [*(earlier for earlier in starts if earlier.time <= now), Starts(now, late_runs)] if late_runs else starts
 
 
 class Rate(NamedTuple):
-    """At most so many runs begin in any period of this length. Lists of starts have the oldest first."""
+    """A rate limit: at most `runs` runs begin in any `period` milliseconds.
+
+    The methods take lists of past starts, the oldest first.
+    """
 
     runs: float
     period: int
 
     @classmethod
     def of(cls, text: str | None) -> Rate:
-        """Return the rate that a queue declares, which may be none."""
+        """Parse a rate such as "100/1m". None gives an unlimited rate."""
         return cls(*read_rate(text)) if text else _UNLIMITED
 
     def with_start(self, starts: list[Starts], now: int) -> list[Starts]:
-        """Return the starts that still count, and one more."""
+        """Return the list of starts with one more start at `now`, and without the starts that have expired."""
         if not self.period:
             return []
         kept = [earlier for earlier in starts if earlier.time + self.period >= now]
@@ -52,10 +56,11 @@ class Rate(NamedTuple):
         return time * _PARTS // self.period
 
     def next_start(self, starts: list[Starts], starting: int) -> float:
-        """Return from when another run may begin; infinite if that is not known yet.
+        """Return the earliest time at which another run may begin; infinite if that is not known yet.
 
         Args:
-            starting: how many runs have their slot, and may begin at any moment.
+            starts: the past starts.
+            starting: the number of runs that have their slot, and may begin at any moment.
         """
         left = self.runs - starting
         if left <= 0:
@@ -67,7 +72,7 @@ class Rate(NamedTuple):
         return 0
 
     def expiry(self, starts: Starts) -> int:
-        """Return from when these starts no longer count."""
+        """Return the time from which these starts no longer count against the rate."""
         return starts.time + self.period + 1
 
 

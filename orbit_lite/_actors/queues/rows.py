@@ -31,14 +31,14 @@ _Value = TypeVar("_Value")
 
 @dataclass
 class Summary:
-    """The queue as a whole.
+    """The saved counters and settings of a whole queue.
 
     Attributes:
-        depth: how many tickets wait.
-        running: how many hold a slot.
-        edition: grows when the limits change, or the clock was set back.
-        turn: the last number that a key has drawn; see `ReadyPosition`.
-        starts: those that count for the queue's rate.
+        depth: the number of waiting tickets.
+        running: the number of tickets that hold a slot.
+        edition: grows when the limits change or the clock was set back, which voids all times in TIMED.
+        turn: the last round-robin number that a queue key has drawn; see `ReadyPosition`.
+        starts: the recent starts that count against the queue's rate.
     """
 
     limits: Limits = field(default_factory=Limits)
@@ -62,12 +62,12 @@ class Holder(NamedTuple):
 
 
 class Lane(NamedTuple):
-    """What the queue knows of one queue key.
+    """The saved state of one queue key.
 
     Attributes:
-        order: the name of READY or TIMED, whichever has the key. Empty if neither has.
-        position: the key of its row there.
-        starts: those that count for the key's rate.
+        order: the name of the group that lists the key, READY or TIMED. Empty if neither does.
+        position: the key of its row in that group.
+        starts: the recent starts that count against the key's rate.
     """
 
     order: str
@@ -76,7 +76,12 @@ class Lane(NamedTuple):
 
 
 class ReadyPosition(NamedTuple):
-    """Orders the ready keys: by the priority of their first tickets, and equals take turns. Both are in hex digits."""
+    """The sort key of a queue key whose first ticket may start. Both fields are hex digits.
+
+    Attributes:
+        priority: sorts the key whose first ticket has the highest priority first.
+        turn: a round-robin number, so that keys of equal priority take turns.
+    """
 
     priority: str
     turn: str
@@ -95,7 +100,10 @@ class ReadyPosition(NamedTuple):
 
 
 class TimedPosition(NamedTuple):
-    """Orders the keys that wait for a time. Those of an earlier edition come first, since their times are void."""
+    """The sort key of a queue key that waits for a time.
+
+    Keys from an earlier `Summary.edition` sort first, because their times are no longer valid.
+    """
 
     edition: int
     due: int
@@ -111,7 +119,7 @@ class TimedPosition(NamedTuple):
 
 @lru_cache
 def lane_of(key: str) -> str:
-    """Return the lane of a queue key."""
+    """Return a queue key's lane: the digest that stands for the queue key in the keys of rows."""
     return sha256(key.encode()).hexdigest()[:24]
 
 
@@ -124,11 +132,11 @@ def rank(ticket: Ticket) -> str:
 
 
 class Group(NamedTuple, Generic[_Value]):
-    """Rows of one type.
+    """A group of a queue's rows, which share a key prefix and a value type.
 
     Attributes:
-        name: begins the keys of its rows. No group's name begins that of another.
-        parse: makes the value of a row from its JSON value.
+        name: the key prefix. No group's name is a prefix of another group's name.
+        parse: converts a row's JSON value to the value type.
     """
 
     name: str
@@ -177,5 +185,5 @@ def waiting_in(lane: str) -> Group[Ticket]:
 
 
 def waiting_for(lender: str) -> Group[Ticket]:
-    """Return the group with the waiting tickets that may share the slot of a run, by that run's uid."""
+    """Return the group of the waiting tickets that may share the slot of the run with the uid `lender`."""
     return Group(CHILDREN.name + lender, _parse_ticket)

@@ -42,7 +42,7 @@ class Row(NamedTuple, Generic[_Value]):
 
 @dataclass(slots=True)
 class _Page(Generic[_Value]):
-    """All rows of a group whose keys are below `end`."""
+    """The cached first rows of a group: all its rows whose keys are below `end`."""
 
     rows: dict[str, _Value]
     end: str
@@ -53,7 +53,10 @@ class _Page(Generic[_Value]):
 
 
 class Table:
-    """The rows of one queue, over several turns. Each turn must end with `flush`, or else the table is void."""
+    """A write-back cache of one queue's rows, which lasts over several turns.
+
+    Each turn must end with `flush`; otherwise the table must be discarded.
+    """
 
     def __init__(self, spaces: Spaces) -> None:
         self._spaces = spaces
@@ -67,7 +70,7 @@ class Table:
         self._read_ahead: dict[bytes, bytes | None] = {}
 
     async def read_ahead(self, rows: Iterable[tuple[Group[Any], str]]) -> None:
-        """Read rows together, for each of which `get` would ask the store."""
+        """Prefetch in one read those of these rows that `get` would otherwise read from the store one by one."""
         whole_keys = []
         for group, key in rows:
             page = self._pages.get(group.name)
@@ -109,7 +112,7 @@ class Table:
             yield Row(whole_key[len(prefix) :].decode(), group.parse(json.loads(data)))
 
     async def _page(self, group: Group[_Value]) -> _Page[_Value]:
-        """Return the page of a group, which has its first row if there is one."""
+        """Return a group's cached page, reading it if needed. The page has the group's first row, if any exists."""
         page = self._pages.pop(group.name, None)
         if page is None:
             page = await self._read_page(group, _FIRST_PAGE_ROWS)
@@ -127,11 +130,7 @@ class Table:
         return _Page(rows, max(rows) + "\0")
 
     def put(self, group: Group[_Value], key: str, value: _Value, *, is_new: bool = False) -> None:
-        """Write a row.
-
-        Args:
-            is_new: the caller knows that there is no such row.
-        """
+        """Write a row. Pass `is_new=True` if the row surely does not exist, which can spare a deletion later."""
         whole_key = group.name + key
         page = self._pages.get(group.name)
         is_new = is_new or (page is not None and page.lacks(key))
@@ -158,7 +157,7 @@ class Table:
             page.rows.pop(key, None)
 
     def flush(self) -> None:
-        """Give the changes to the running turn."""
+        """Write the buffered changes into the running turn, which commits them."""
         rows: dict[bytes, bytes | None] = {}
         for whole_key, value in self._unflushed.items():
             rows[whole_key.encode()] = None if value is None else _ENCODER.encode(value).encode()

@@ -42,7 +42,7 @@ def _getter(names: tuple[str, ...]) -> Callable[[object], tuple[Any, ...]]:
 
 
 class Row:
-    """The base of a dataclass that is saved in this form."""
+    """The base class of the dataclasses that are stored as rows: runs, steps, signals and failures."""
 
     __slots__ = ()
     __match_args__: ClassVar[tuple[str, ...]]
@@ -67,7 +67,11 @@ class Row:
         return "\n".join([head, *map(self.__getattribute__, self.TEXTS)]).encode()
 
     def _members(self, fields: Iterable[tuple[str, Any]]) -> tuple[str, str]:
-        """Return the JSON members of the later fields, and those of the others. Each member follows a comma."""
+        """Encode fields as JSON object members, each with a comma before it.
+
+        Returns:
+            The text of the fields in `ADDED`, and the text of the fields that release 0.2.0 knows.
+        """
         added = ""
         known = ""
         for name, value in fields:  # for speed: one call of the JSON encoder costs more than this loop

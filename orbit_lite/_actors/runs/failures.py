@@ -1,4 +1,4 @@
-"""What is kept of a failure for operators: its times and its traceback.
+"""The tracebacks and times of failed steps and runs, which are saved for operators.
 
 These rows lie apart from those of runs and steps. So a replay never reads them, a step that succeeds has none, and no
 caller or workflow gets them. Earlier releases would never delete them, so they belong to `STEPS_VERSION` 3.
@@ -46,7 +46,7 @@ class Failure(Row):
 
     @property
     def serial(self) -> int:
-        """Orders all attempts of a step, from 1."""
+        """The attempt's number among all attempts of its step, from 1. It keeps growing when the run is retried."""
         return self.spent + self.attempt
 
 
@@ -56,16 +56,19 @@ def class_path(error: BaseException) -> str:
 
 
 def run_failure_key(run: RunRow) -> bytes:
-    """Return the key of a run's own failure. The keys from before the run last started over are lower."""
+    """Return the row key for the exception that has ended a run. Keys from before it started over are lower."""
     return bytes.fromhex(run.uid) + key_of_position(run.first)
 
 
 def step_failures_prefix(run: RunRow, step: StepRow) -> bytes:
-    """Return how the keys of a step's failures begin. A step keeps its name and count, but not its number."""
+    """Return the key prefix of a step's failures. It uses name and count, because a step's number may change."""
     return run_failure_key(run) + sha256(f"{step.count} {step.name}".encode()).digest()[:16]
 
 
 def step_failure_key(run: RunRow, step: StepRow, failure: Failure) -> bytes:
-    """Return the key of a failed attempt. The later attempts take turns in their slots, so none must be deleted."""
+    """Return the row key of a step's failed attempt.
+
+    The first attempt has its own key. Later attempts reuse a fixed ring of keys, so old rows need no deletion.
+    """
     slot = 0 if failure.serial == 1 else 1 + failure.serial % (MAX_FAILURES - 1)
     return step_failures_prefix(run, step) + bytes([slot])

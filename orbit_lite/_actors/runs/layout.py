@@ -1,4 +1,7 @@
-"""The names of the `spaces`, and what their headers tell. A node needs these even if it never reads a run."""
+"""The names of the row spaces in which an actor stores its runs; `spaces` describes their contents.
+
+They have their own module because a node needs the names even if it never reads a run.
+"""
 
 from __future__ import annotations
 
@@ -18,5 +21,5 @@ QUEUE: Final = "queue rows"
 
 
 def open_in(header: bytes | None) -> int:
-    """Return how many runs have not ended, by the header of RUNS."""
+    """Return an actor's number of open runs, which the header of its space RUNS holds."""
     return int(header or 0)

@@ -30,13 +30,15 @@ class Parent(NamedTuple):
 
 
 class Placement(TypedDict, total=False):
-    """What the launcher of a run says about the run's start, and about its place in its queue.
+    """The launch options that say when a run may start, and where it stands in its queue.
 
     Attributes:
-        after: seconds from the run's creation until it may begin.
-        at: the same as a time, in Unix milliseconds.
-        rerun: an ended run of the same id makes way.
+        queue_key: the label to which the queue's per-key limits apply.
+        priority: runs with a higher priority start first.
         within: see `RunRow.within`.
+        after: the seconds from the run's creation until it may start.
+        at: the time from which it may start, in Unix milliseconds.
+        rerun: if an ended run has the same id, start a new run in its place.
     """
 
     queue_key: str
@@ -70,7 +72,7 @@ class ChildRun(NamedTuple):
 
     @property
     def is_claim(self) -> bool:
-        """Whether it only stands for a call of its parent in a queue."""
+        """Whether this is a claim: a placeholder that represents its parent's call of a workflow in a queue."""
         return self.method.endswith(CLAIM)
 
     @property
@@ -85,14 +87,17 @@ class ChildRun(NamedTuple):
 
 
 class Ticket(NamedTuple):
-    """One stay of a run in a queue.
+    """A run's entry in a queue. A run gets a new ticket each time it enters a queue.
 
     Attributes:
+        queue: the queue's name.
         id: the time, a serial number and the run's uid, in hex digits. Empty while the run cleans up without a slot.
         actor: the run's actor, as text.
         run: the run's id.
         key: the run's `queue_key`.
-        lender: the uid of the run's next ancestor in this queue. The queue's copy may name a run that awaits it.
+        priority: tickets with a higher priority get slots first.
+        lender: the uid of the run's nearest ancestor in this queue, whose slot the run may share. The queue's copy of
+            the ticket may instead name a run that awaits this run.
         is_new: the run has never begun.
     """
 
@@ -116,11 +121,14 @@ class Ticket(NamedTuple):
         return self.id[-16:]
 
     def is_same_stay(self, other: Ticket) -> bool:
-        """Return whether two tickets are copies, which may differ in their lenders."""
+        """Return whether both tickets are for the same entry into a queue. Their lenders may differ."""
         return self.id == other.id and self.queue == other.queue and self.actor == other.actor
 
     def is_for(self, queue: str | None, actor: str) -> bool:
-        """Return False if a deploy has changed the run's queue, or an operator has renamed the run's actor."""
+        """Return whether the ticket names this queue and this actor.
+
+        It does not after a deploy has changed the run's queue, or an operator has renamed the run's actor.
+        """
         return self.queue == queue and self.actor == actor
 
 

@@ -1,7 +1,7 @@
 """Lists runs by actor and id. It reads the store, and activates no actor.
 
 Runs are rows of their actors, so a listing walks the saved actors, and each page does a bounded part of that. A listing
-of only failed or paused runs follows their `marks` instead. Both ways have the same order and the same cursors.
+of only failed or paused runs follows their `failure_flags` instead. Both ways have the same order and cursors.
 
 Several actors are read at once, since concurrent reads share their round trips to a database.
 """
@@ -35,15 +35,16 @@ _STATUSES: Final = frozenset(map(str, RunState))
 _PAGE = 100
 #: Actors whose runs are read at once, and types whose actors are.
 _AT_ONCE: Final = 50
-#: Reads after which a listing answers with what it has.
+#: After so many reads, a listing returns the runs that it has found so far, with a cursor.
 _READS = 100
-#: Scheduled calls of one time that a page sorts. With more of them, it walks the actors.
+#: The maximum failure flags of one due time that a page sorts. With more, the listing walks the actors.
 _MAX_FLAGS = 10_000
-#: A walk of so many reads is worth a record that spares the next one.
+#: After a walk of so many reads, the failure flags are completed, so that the next listing can use them.
 _LONG_WALK = 10
-#: After so many runs have ended on an event loop, it sees to the marks, so that no operator waits for that.
+#: The failure flags are checked whenever so many runs have ended on an event loop, so that no operator waits for the
+#: check.
 _RUNS_PER_CHECK = 100
-#: Commits of a missing mark that a busy actor may overtake.
+#: Attempts to commit a missing failure flag. A busy actor may change between the read and the commit.
 _MAX_FLAG_ATTEMPTS: Final = 10
 #: A key after the ids of all runs, since UTF-8 has no such byte.
 _END: Final = b"\xff"
@@ -53,25 +54,31 @@ RunPage = tuple[list[tuple[AddressableReference, RunRow]], str]
 
 
 class _Position(NamedTuple):
-    """Where a listing goes on: an actor, and the first key of its runs that is left."""
+    """The point from which a listing continues: an actor, and the key of its first run that is not listed yet."""
 
     actor: AddressableReference
     key: bytes
 
 
 class _Read(NamedTuple):
-    """The runs of one actor that a read has found. The listing goes on at `following`."""
+    """The result of one read of an actor's runs.
+
+    Attributes:
+        runs: the runs that were found.
+        following: the position from which the listing continues.
+    """
 
     runs: Sequence[RunRow]
     following: _Position
 
 
 class _Source(NamedTuple):
-    """An actor that may have wanted runs.
+    """An actor whose runs a listing must read.
 
     Attributes:
-        size: about how many runs it has.
-        read: takes a key. Returns some runs from there on, and the key from which more follow.
+        start: the actor, and the key at which reading begins.
+        size: the approximate number of its runs.
+        read: takes a key. Returns a batch of runs from that key on, and the key of the next batch.
     """
 
     start: _Position
@@ -80,19 +87,19 @@ class _Source(NamedTuple):
 
 
 class RunLister:
-    """Lists runs for one event loop, and sees to it that runs have their marks.
+    """Lists workflow runs for one event loop, and adds missing failure flags in the background.
 
     Args:
         spawn: starts a background task with a name.
     """
 
     def __init__(self, spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]) -> None:
-        #: Whether all members mark their runs, and know the record that says so. A node sets it before it starts.
+        #: Returns whether all members write failure flags and know the verdict record. A node sets it before it starts.
         self.is_upgraded: Callable[[], bool] = lambda: False
         self._spawn = spawn
         self._check: asyncio.Task[None] | None = None
         self._ended_runs = 0
-        #: What the last check has left in the record.
+        #: Whether the last check has recorded the flags as complete; None before the first check.
         self._is_complete: bool | None = None
 
     async def find(self, records: Records, asked: FindRuns) -> RunPage:
@@ -117,7 +124,10 @@ class RunLister:
     async def _flagged(
         self, records: Records, asked: FindRuns, wanted: Collection[str], start: _Position | None
     ) -> list[tuple[AddressableReference, list[bytes]]] | None:
-        """Return the keys of the marked runs that are left, by actor, in order. None: the marks are of no use."""
+        """Return the actors that have flagged runs from `start` on, in listing order, each with the keys of those runs.
+
+        Return None if the failure flags cannot be used, because they may be incomplete or are too many.
+        """
         if not self.is_upgraded() or (await failure_flags.saved_verdict(records)).state != failure_flags.COMPLETE:
             return None
         keys: defaultdict[AddressableReference, set[bytes]] = defaultdict(set)
@@ -139,10 +149,10 @@ class RunLister:
                 flagged.append((actor, sorted(key for key in keys[actor] if key >= start.key)))
         return flagged
 
-    # ------------------------------------------------------------ missing marks
+    # ------------------------------------------------------------ missing flags
 
     def note_end(self, records: Records) -> None:
-        """Note that a run has ended."""
+        """Count an ended run. Every so many runs, start a background check that the failure flags are complete."""
         self._ended_runs += 1
         if not self._ended_runs % _RUNS_PER_CHECK and self._is_complete != self.is_upgraded():
             self._check_soon(records)
@@ -162,7 +172,10 @@ class RunLister:
 
 
 async def _complete_flags(records: Records) -> None:
-    """Give all runs their marks, and save that they have them, unless that is saved. Raises OrbitError."""
+    """Add all missing failure flags, and record that the flags are complete. Raises OrbitError.
+
+    Do nothing if they are recorded as complete already.
+    """
     verdict = await failure_flags.saved_verdict(records)
     if verdict.state == failure_flags.COMPLETE:
         return
@@ -186,7 +199,7 @@ async def _complete_flags(records: Records) -> None:
 
 
 async def _add_flag(records: Records, actor: AddressableReference, run_id: str) -> None:
-    """Mark a run without activating its actor. The commit counts only if the actor has not changed since the read."""
+    """Add a run's failure flag without activating its actor. Retry if the actor changes before the commit."""
     for attempts_left in reversed(range(_MAX_FLAG_ATTEMPTS)):
         [actors] = await records.read([GetActors([actor])])
         [saved] = cast(ActorPage, actors).actors
@@ -237,7 +250,7 @@ async def _read_all(sources: Iterable[_Source]) -> AsyncIterator[_Read]:
 
 
 def _batches(sources: Iterable[_Source]) -> Iterator[list[_Source]]:
-    """Yield actors whose runs fill no more than about a page together."""
+    """Split the actors into batches, each of which has about one page of runs at most."""
     batch = []
     size = 0
     for source in sources:
@@ -266,11 +279,11 @@ def _runs_in(page: RowPage) -> list[RunRow]:
     return [RunRow.read(data) for _, data in page.rows if data is not None]
 
 
-# ---------------------------------------------------------------- following marks
+# ---------------------------------------------------------------- following flags
 
 
 async def _order_of_actors(records: Records) -> Callable[[AddressableReference], bytes]:
-    """Return the key by which a walk orders actors in this store."""
+    """Return a sort key function that orders actors as this store's scans do."""
     [page] = await records.read([ScanActors(failure_flags.VERDICT.addressable_type, with_records=False)])
     encode = key_of if cast(ActorPage, page).is_by_id else str.encode
     return lambda actor: encode(actor_to_text(actor))
@@ -296,7 +309,7 @@ def _read_flagged(
 async def _walk(
     records: Records, asked: FindRuns, wanted: Collection[str], start: _Position | None
 ) -> AsyncIterator[_Read]:
-    """Yield all runs that may be wanted, one read at a time."""
+    """Scan the saved actors, and yield their runs one read at a time. The caller must still filter the runs."""
     space = RUNS if any(status in ENDED for status in wanted) else OPEN
 
     def source(position: _Position, size: int = _PAGE, epoch: int = 0) -> _Source:
@@ -343,7 +356,7 @@ async def _actor_pages(
 
 
 async def _count_runs(records: Records, actors: Sequence[SavedActor], space: str, run_id: str) -> list[int]:
-    """Return how many rows each actor has in a space: of all runs, or of the run of an id."""
+    """Return each actor's number of rows in a space. With a `run_id`, count only that run's row."""
     question = partial(GetRows, space=space, keys=[run_id.encode()] if run_id else [])
     try:
         pages = cast("list[RowPage]", await records.read([question(saved.actor, saved.epoch) for saved in actors]))
@@ -357,7 +370,10 @@ async def _count_runs(records: Records, actors: Sequence[SavedActor], space: str
 async def _runs_of(
     records: Records, actor: AddressableReference, start: bytes, *, epoch: int, space: str, run_id: str
 ) -> tuple[Sequence[RunRow], bytes]:
-    """Return some runs of an actor, or that of an id, and the key from which more follow."""
+    """Return a batch of an actor's runs from the key `start` on, and the key of the next batch or `_END`.
+
+    With a `run_id`, return only that run.
+    """
     end = None
     if run_id:
         start = max(start, run_id.encode())

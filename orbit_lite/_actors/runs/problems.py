@@ -16,7 +16,7 @@ _RETRYING_STEP: Final = "the step"
 
 
 class Problem(Enum):
-    """What kind of problem an open run has."""
+    """The kind of problem that an open run has, as read from its saved message."""
 
     NONE = auto()
     #: A saved value may or may not have had an upgrade. To resume the run is to say that it has.
@@ -32,7 +32,7 @@ def problem_of_paused(run: RunRow) -> Problem:
 
 
 def problem_of_waiting(run: RunRow) -> Problem:
-    """Return what delays a waiting run. OTHER is the problem of a child."""
+    """Return the kind of problem that delays a waiting run. OTHER means that a child run has a problem."""
     if not run.problem:
         return Problem.NONE
     return Problem.RETRYING_STEP if run.problem.startswith(_RETRYING_STEP) else Problem.OTHER
@@ -49,5 +49,8 @@ def exception_name(step: StepRow) -> str:
 
 
 def has_failed_like(run: RunRow, step: StepRow) -> bool:
-    """Return whether a run has failed with the class of a step's exception. Release 0.2.0 has saved no more."""
+    """Return whether a run's error message names the exception class with which a step has failed.
+
+    This is the only evidence that the step has caused the failure in rows of release 0.2.0.
+    """
     return exception_name(step) in run.problem

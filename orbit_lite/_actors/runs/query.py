@@ -1,4 +1,4 @@
-"""The request for a list of runs. Clients make it too, so it stands apart from the code that reads rows."""
+"""The request for a list of runs. It is separate from `listing`, so that clients can import it by itself."""
 
 from __future__ import annotations
 
@@ -11,11 +11,16 @@ from orbit_lite.model import AddressableReference
 
 @dataclass(frozen=True, slots=True)
 class FindRuns(Asked):
-    """Asks for a page of runs, as `RunLister.find` returns it.
+    """A request for one page of workflow runs, which `RunLister.find` serves. An empty filter matches all runs.
 
     Attributes:
-        launcher: only the runs of the caller of this name.
-        run_id: only the runs of this id. Several actors may have one.
+        method: only the runs of this workflow.
+        actor: only the runs of this actor.
+        statuses: only the runs that have one of these statuses.
+        after: the cursor that the previous page has returned.
+        limit: the maximum number of runs; 0 for a full page.
+        launcher: only the runs that the caller of this name has launched.
+        run_id: only the runs with this id. Runs of different actors may have the same id.
     """
 
     method: str

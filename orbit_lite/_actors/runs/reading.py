@@ -1,4 +1,4 @@
-"""Reads a run of any actor from the store, while it goes on. It activates no actor."""
+"""Reads the saved rows of any actor's run from the store, even while the run executes. It activates no actor."""
 
 from __future__ import annotations
 
@@ -24,11 +24,13 @@ _ATTEMPTS = 10
 async def latest_rows(
     records: Records, actor: AddressableReference, question: Callable[..., GetRows | ScanRows], epoch: int = 0
 ) -> RowPage:
-    """Return rows of an actor's latest activation. Raises OrbitError.
+    """Read rows of an actor from the store, at the actor's current epoch. Raises OrbitError.
 
     Args:
-        question: takes the actor and its epoch.
-        epoch: the epoch that the actor probably has, which saves a read.
+        records: the store.
+        actor: the owner of the rows.
+        question: builds the read request from the actor and its epoch.
+        epoch: a guess at the actor's epoch, which saves a read if it is right; 0 for no guess.
     """
     if epoch:
         with suppress(CommitRefused):
@@ -43,7 +45,10 @@ async def latest_rows(
 
 
 async def saved_run(records: Records, actor: AddressableReference, id: str, key: str = "") -> RunRow | None:
-    """Return the run of this id, or else the last one of this `keyed_id`. Raises OrbitError."""
+    """Read a run from the store by its id, or return None. Raises OrbitError.
+
+    If no run has the id, return the last run that was started with `key`, a `keyed_id` made from an idempotency key.
+    """
 
     async def get(space: str, key: bytes) -> bytes | None:
         return dict((await latest_rows(records, actor, partial(GetRows, space=space, keys=[key]))).rows).get(key)

@@ -32,7 +32,7 @@ from orbit_lite._values.changes.stamps import INPUT
 from orbit_lite._values.forms import Form
 from orbit_lite.model import Identity
 
-#: Names in `RunRow.waits`. With so many, the run may wait for other signals, too.
+#: The maximum number of names in `RunRow.waits`. If the list is full, the run may wait for other signals, too.
 MAX_WAITS: Final = 100
 #: Begins the names of the library's own signals. Users' names have no NUL.
 INTERNAL: Final = "\0"
@@ -45,10 +45,10 @@ _WORK: Final = (StepKind.STEP, StepKind.CHILD)
 
 
 class RunView(TypedDict):
-    """What callers learn of a run. The fields are those of `RunRow`.
+    """The part of a run's row that is sent to callers. The fields mean the same as in `RunRow`.
 
     Attributes:
-        is_spreading: the caller's stop is saved, and has not reached all descendants yet.
+        is_spreading: the caller's cancellation or termination is saved, but has not reached all descendants yet.
     """
 
     id: str
@@ -69,7 +69,7 @@ class Retry(StrEnum):
 
 
 class KeyUse(StrEnum):
-    """What has become of the key of a step that has not completed."""
+    """Whether the idempotency key (`step_key()`) of an unfinished step may have been used already."""
 
     #: An attempt has read it, or has called an actor on another node, which may have read it.
     READ = "read"
@@ -79,7 +79,7 @@ class KeyUse(StrEnum):
 
 @dataclass(slots=True)
 class RunRow(Row):
-    """One run. It is written when its status changes, and not for each step."""
+    """The saved row of one workflow run. It is written when the run's status changes, not for each step."""
 
     TEXTS = ("arguments", "result")
     ADDED = frozenset(
@@ -132,9 +132,9 @@ class RunRow(Row):
     followers: list[Parent] = field(default_factory=list)
     #: The first children that a waiting run waits for.
     children: list[ChildRun] = field(default_factory=list)
-    #: When a waiting run next checks on all its children.
+    #: When a waiting run next reads the rows of all its children; 0: no check is planned.
     look: int = 0
-    #: 1 + the position from which a failed run has only cleaned up; 0: unknown.
+    #: For a failed run, 1 + the replay position after which its code has only cleaned up; 0: unknown.
     failed_at: int = 0
     #: When the run was last retried.
     retried: int = 0
@@ -158,9 +158,10 @@ class RunRow(Row):
     has_claims: bool = False
     #: The id of its parent's claim, if the run was started inside that call.
     within: str = ""
-    #: The stamp of its values that have none: BLANK once an operator has said that they lack no upgrade.
+    #: The stamp to assume for saved values without a stamp. It is BLANK once an operator has confirmed that the values
+    #: need no upgrade.
     assumed: str = ""
-    #: The `Engine.deploy` that has found `waits`.
+    #: The `Engine.deploy` of the code that has computed `waits`.
     deploy: str = ""
     #: The names of the steps whose changing data the log has reported.
     warned_steps: list[str] = field(default_factory=list)
@@ -168,7 +169,8 @@ class RunRow(Row):
     disputed: str = ""
     #: The program for which `resume` has accepted such data.
     accepted: str = ""
-    #: The last programs that have not fitted the paused run. Empty if it has paused for another reason.
+    #: The digests of the last programs whose code did not fit the paused run. Empty if it has paused for another
+    #: reason.
     unfit: list[str] = field(default_factory=list)
     #: The numbers of the steps that have paused the run: added steps that have failed, which `resume` tries again, or
     #: retried steps with other arguments, which it lets keep their keys.
@@ -182,7 +184,7 @@ class RunRow(Row):
 
     @property
     def trace_id(self) -> str:
-        """The id of its trace, as 32 hex digits; empty: it has none."""
+        """The id of the run's trace, as 32 hex digits, or "" if the run has no trace."""
         return self.trace[3:35]
 
     @property
@@ -200,16 +202,16 @@ class RunRow(Row):
 
     @property
     def is_delayed(self) -> bool:
-        """Whether the run waits for the time of its start. No queue knows it yet."""
+        """Whether the run waits for its delayed start time. Such a run has not entered a queue yet."""
         return self.status is RunState.QUEUED and self.ticket is None and self.due > 0
 
     @property
     def is_claim(self) -> bool:
-        """Whether it is no run, and only stands for a call of its parent in a queue."""
+        """Whether this row is a claim: a placeholder that represents its parent's call of a workflow in a queue."""
         return self.method.endswith(CLAIM)
 
     def may_fit(self, program: str) -> bool:
-        """Return whether the run is paused until other code comes, and this program has not tried it."""
+        """Return whether the run is paused for code that does not fit, and has not yet tried this program digest."""
         return self.status is RunState.PAUSED and bool(self.unfit) and program not in self.unfit
 
     def has_ticket(self, ticket: Ticket) -> bool:
@@ -223,7 +225,7 @@ class RunRow(Row):
         return bool(self.launcher) and Identity.parse(self.launcher).name == name
 
     def view(self) -> RunView:
-        """Return what callers learn of the run."""
+        """Return the fields of the run that are sent to callers."""
         return {
             "id": self.id,
             "status": str(self.status),
@@ -236,7 +238,10 @@ class RunRow(Row):
 
 @dataclass(slots=True)
 class StepRow(Row):
-    """Something that a run's code has asked for. A replay finds the row by its identity and its place."""
+    """The saved row of a step, child run, wait, sleep or other request of a workflow's code.
+
+    A replay matches a request with its row by the request's identity and its position in the code.
+    """
 
     TEXTS = ("result",)
     ADDED = frozenset(
@@ -263,7 +268,7 @@ class StepRow(Row):
     #: The row's place in the run. The code has got the outcomes in this order.
     number: int = 0
     status: StepState = StepState.COMPLETED
-    #: Of the step's plain arguments.
+    #: A digest of the step's plain arguments.
     digest: str = ""
     #: When the code has asked for the step.
     began: int = 0
@@ -295,7 +300,8 @@ class StepRow(Row):
     values: str = ""
     #: Like `data`, without the fields that have a default factory, if there are any.
     given_data: str = ""
-    #: By branch, how many uuids it had made, and the position of the last. Only what no earlier row says.
+    #: By branch, how many uuids it had made, and the position of the last. Entries that an earlier row has are left
+    #: out.
     uuids: Mapping[str, list[int]] = field(default_factory=dict)
     #: A digest of the key of the actor that the step calls, or LIMIT.
     target: str = ""
@@ -314,11 +320,11 @@ class StepRow(Row):
     notes: str = ""
     #: The run that the step has started. Releases up to 0.3.0 drop it once that has completed.
     child: ChildRun | None = None
-    #: The retry of which the child has not been told yet.
+    #: A retry of the run that has not been forwarded to the child yet.
     retry: Retry | None = None
     #: The step came after a failure that was retried. If the code ever asks for it again, it gets this row.
     is_spare: bool = False
-    #: When the outcome came, if it may have waited for the actor or for another outcome.
+    #: When the outcome arrived. Set only if it may have waited for the actor or for another outcome.
     came: int = 0
     #: Set with `came`, once no member has release 0.3.0, which finds cleanup by the names in `except` clauses.
     by_structure: bool = False
@@ -330,7 +336,7 @@ class StepRow(Row):
     key_use: KeyUse | None = None
 
     def to_bytes(self) -> bytes:
-        """Write the usual fields with one template, because each step is written twice."""
+        """Return the row as it is stored. A template writes the usual fields fast, as each step is saved twice."""
         added = ""
         known = ""
         rare_values = _rare_values(self)
@@ -348,7 +354,7 @@ class StepRow(Row):
 
     @property
     def is_work(self) -> bool:
-        """Whether the code has asked for it by `ActorContext.step`."""
+        """Whether the row is for a step or a child run, which the code requests by `ActorContext.step`."""
         return self.kind in _WORK
 
 
@@ -364,12 +370,12 @@ _rare_values = attrgetter(*_RARE)
 
 
 def full_name(run: RunRow, kind: StepKind, name: str, count: int) -> str:
-    """Return what tells a step from all others, in all runs."""
+    """Return a name for a step that is unique among the steps of all runs."""
     return f"{run.uid} {run.first} {kind} {count} {name}"
 
 
 def key_for(step_name: str) -> str:
-    """Return the `step_key` for a `full_name`."""
+    """Return a step's idempotency key (`step_key()`), which is a digest of the step's `full_name`."""
     return sha256(step_name.encode()).digest()[:16].hex()
 
 
@@ -379,7 +385,7 @@ def child_id(run: RunRow, name: str, count: int) -> str:
 
 
 def key_in_child_id(run_id: str) -> str:
-    """Return the `step_key` of the step that has started a run."""
+    """Extract from a child run's id the `step_key()` of the step that has started the child."""
     return run_id.rpartition("-")[2]
 
 
@@ -396,14 +402,17 @@ class Signal(Row):
     at: int = 0
     #: The only run that it is for; empty: all open runs.
     run: str = ""
-    #: The last run that has its copy, while the signal is in the inbox.
+    #: While the signal is in the inbox, the id of the last run that has received a copy.
     reached: str = ""
     stamp: str = ""
     #: When the call that has sent it reached the actor.
     came: int = 0
 
     def stamp_for(self, form: Form | None) -> str:
-        """Return the stamp of its value for a wait. With INPUT, the sender is to blame if the value does not fit."""
+        """Return the stamp (schema version) to save with the signal's value when a wait of type `form` receives it.
+
+        The stamp INPUT means that the sender is at fault if the value does not fit the type.
+        """
         if form is None:
             return self.stamp
         value = json.loads(self.value)

@@ -8,7 +8,7 @@
     TRACES      the run's id                its uid and `trace`
     INBOX       position                    a `Signal`                  the first position and the next one
     SIGNALS     uid, name, position         a `Signal`
-    KEYS        an idempotency key's mark   the id of its last run
+    KEYS        a key's reservation id      the id of its last run
     SCHEDULES   a workflow's name           see `workflows.control.schedules`
 
 A method sends a signal without `await`, so it cannot read which runs are open. It appends the signal to the inbox, and
@@ -54,16 +54,17 @@ from orbit_lite.model._rows import PAGE_ITEMS, GetRows, RowPage, ScanRows, Space
 
 #: The header of a space that needs none: a space without a header has no rows.
 _IN_USE: Final = b"1"
-#: It hides no row. But the store counts the rows of a space without a floor, which costs a read for each new row.
+#: A floor is the lowest visible key of a space. This floor hides no row. But the store counts the rows of a space
+#: without a floor, which costs a read for each new row.
 _FLOOR: Final = b"\0"
 #: A signal counts as one more row for so many characters of its value, so that its copies fit into a turn.
 _CHARACTERS_PER_ROW: Final = 4_000
-#: Bytes up to which the row of a queued run stays in memory until its grant.
+#: The maximum bytes of a queued run's row that stays in memory until the run gets its slot.
 _MAX_KEPT_ROW: Final = 4_000
 
 
 class ReceivedSignal(NamedTuple):
-    """A run's copy of a signal, with the key of its row."""
+    """A run's copy of a signal, and the key of the row that stores the copy."""
 
     key: bytes
     signal: Signal
@@ -75,12 +76,15 @@ def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
 
 
 def key_row(keyed_id: str) -> bytes:
-    """Return the key in KEYS for a `keyed_id`."""
+    """Return the row key in the space KEYS for a call id that `keyed_id` has made from an idempotency key."""
     return keyed_id.partition(":")[0].encode()
 
 
 def trace_in(row: bytes | None, run: RunRow) -> str:
-    """Return a run's `trace` from its row in TRACES. An earlier release may have left the row of an expired run."""
+    """Return a run's `traceparent` from its row in TRACES, or "" if the row is missing or belongs to another run.
+
+    An earlier release may have left behind the row of an expired run with the same id.
+    """
     uid, _, trace = (row or b"").decode().partition(" ")
     return trace if uid == run.uid else ""
 
@@ -90,14 +94,18 @@ def _step_key(uid: str, number: int) -> bytes:
 
 
 def _signals_prefix(uid: str, name: str) -> bytes:
-    """The ends of children sort first, so that a run that starts over can delete them and keep its other signals."""
+    """Return the key prefix of a run's signals of one name.
+
+    The signals that report a child's end sort first. So a run that starts over can delete them and keep its other
+    signals.
+    """
     group = b"\0" if name.startswith(CHILD) else b"\1"
     return bytes.fromhex(uid) + group + sha256(name.encode()).digest()[:16]
 
 
 @dataclass(frozen=True)
 class _Space:
-    """What `Access` needs of a collection to read its rows."""
+    """A stand-in for a collection's declaration, with just the members that `Access` needs to read rows."""
 
     space: str
 
@@ -121,10 +129,11 @@ class _InactiveAccess(Access):
 
 
 class Spaces:
-    """Reads and writes the library's own spaces of an actor.
+    """Reads and writes an actor's internal spaces: the named groups of rows that the library itself stores.
 
     Args:
-        source: the turns of an active actor, for which it works in the running turn; else the records.
+        activation: has the buffer of unsaved writes.
+        source: the `Turns` of an active actor, to work in its running turn; or the store, if the actor is not active.
     """
 
     def __init__(self, activation: Activation, source: Turns | Records) -> None:
@@ -134,7 +143,7 @@ class Spaces:
         self._rows = WorkingRows(self._buffer)
 
     def reader(self, space: str) -> Access:
-        """Return the rows of a space, as the turn sees them."""
+        """Return a reader for the rows of a space, which also sees the turn's unsaved writes."""
         declared = cast(Declared, _Space(space))
         if isinstance(self._source, Turns):
             return Access(declared, self._rows, self._source)
@@ -165,7 +174,7 @@ def _count_open(buffer: WriteBuffer) -> int:
 
 
 class RunRows(Spaces):
-    """The runs, steps and signals of an actor."""
+    """Reads and writes the saved runs, steps and signals of one actor."""
 
     #: The record's version at the last `accepted_run`, and the run's id and row.
     _last_accepted: tuple[int, str, bytes] | None = None
@@ -183,7 +192,7 @@ class RunRows(Spaces):
         return run
 
     async def is_open(self, run_id: str) -> bool:
-        """Return whether there is such a run, and it has not ended."""
+        """Return whether the run with this id exists and has not ended."""
         return await self.reader(OPEN).get(run_id.encode()) is not None
 
     async def run_of_key(self, keyed_id: str) -> RunRow | None:
@@ -192,9 +201,12 @@ class RunRows(Spaces):
         return None if run_id is None else await self.run(run_id.decode())
 
     def accepted_run(self, run_id: str) -> RunRow | None:
-        """Return a run whose last change is on its way to the store. This needs no turn: nothing rolls that back.
+        """Return a run from the write buffer, if a finished turn has changed it and the commit is under way.
 
-        None also if the run may have a trace, which only `run` reads.
+        This needs no turn, because nothing rolls such a change back.
+
+        Returns:
+            None if the buffer lacks the run, or if the run may have a trace, which only the method `run` reads.
         """
         with self._buffer.lock:
             data = self._buffer.view(RUNS, with_pending=False).get(run_id.encode())
@@ -206,14 +218,18 @@ class RunRows(Spaces):
         return RunRow.read(data)
 
     async def run_to_change(self, run_id: str) -> RunRow | None:
-        """Like `run`, but spare the store if nothing has changed since `accepted_run`. The commit checks that."""
+        """Return a run that the caller is about to change, or None if there is no such run.
+
+        If the actor has not changed since `accepted_run` returned this run, reuse that row and skip the store. The
+        commit verifies that the actor has not changed.
+        """
         kept, self._last_accepted = self._last_accepted, None
         if kept is not None and kept[:2] == (self._activation.version, run_id) and not self._buffer.has_pending:
             return RunRow.read(kept[2])
         return await self.run(run_id)
 
     def add(self, run: RunRow) -> None:
-        """Save a run that is new, or is open again. The signals from now on reach it."""
+        """Save a new or reopened run as open. The run receives the signals that are sent from now on."""
         run.since = self.inbox.stop
         self.write(RUNS, {run.id.encode(): run.to_bytes()}, b"%d" % (_count_open(self._buffer) + 1))
         self.write(OPEN, {run.id.encode(): f"{run.uid} {run.since}".encode()})
@@ -225,7 +241,7 @@ class RunRows(Spaces):
         self.write(TRACES, {run.id.encode(): f"{run.uid} {run.trace}".encode()})
 
     def save(self, run: RunRow) -> None:
-        """Save a change of an open run, which may be its end."""
+        """Save the changed row of an open run. If the change ends the run, remove the run from the open runs."""
         has_ended = run.status in ENDED
         still_open = _count_open(self._buffer)
         if has_ended:
@@ -235,7 +251,7 @@ class RunRows(Spaces):
             self.write(OPEN, {run.id.encode(): None})
 
     async def rename(self, run: RunRow, new_id: str) -> None:
-        """Give an ended run another id. Its other rows go by its uid."""
+        """Give an ended run another id. Its steps, signals and failures are keyed by its uid, so they stay in place."""
         old_key = run.id.encode()
         if run.key and await self.run_of_key(run.key) == run:
             self.write(KEYS, {key_row(run.key): new_id.encode()})
@@ -246,17 +262,20 @@ class RunRows(Spaces):
             self.save_trace(run)
 
     async def claim_ids(self, run: RunRow) -> AsyncIterator[str]:
-        """Yield the ids of a run's claims."""
+        """Yield the ids of a run's claims: the rows that wait for or hold a queue slot for one of its calls."""
         prefix = (run.uid + CLAIM).encode()
         async for key, _ in self.reader(RUNS).scan(prefix, after(prefix)):
             yield key.decode()
 
     def drop_claim(self, claim: RunRow) -> None:
-        """Delete a claim."""
+        """Delete the row of a claim, which stands for a run's call in a queue."""
         self.write(RUNS, {claim.id.encode(): None})
 
     async def purge(self, run: RunRow) -> bool:
-        """Delete some of an ended run, or of what an open run had before it started over. Return if that was all."""
+        """Delete one batch of a run's obsolete rows, and return True if none are left.
+
+        All rows of an ended run are obsolete. Of an open run, only the rows from before it last started over are.
+        """
         start = bytes.fromhex(run.uid)
         has_ended = run.status in ENDED
         if has_ended:
@@ -280,7 +299,7 @@ class RunRows(Spaces):
         return True
 
     async def is_all_gone(self) -> bool:
-        """Return whether the actor has neither a run nor other rows."""
+        """Return whether the actor has no runs left, and no space other than the spaces of runs."""
         if {*self._buffer.names()} - {RUNS, OPEN, STEPS, FAILURES, TRACES, INBOX, SIGNALS, KEYS}:
             return False
         return not [key async for key, _ in self.reader(RUNS).scan(b"", None, limit=1)]
@@ -290,7 +309,7 @@ class RunRows(Spaces):
         return json.loads(await self.reader(SCHEDULES).get(method.encode()) or "null")
 
     def save_schedule(self, method: str, row: list[Any]) -> None:
-        """Save how far a workflow's schedule has come."""
+        """Save the progress of a workflow's schedule, as a JSON array."""
         self.write(SCHEDULES, {method.encode(): to_json(row).encode()})
 
     # ------------------------------------------------------------ steps
@@ -300,7 +319,7 @@ class RunRows(Spaces):
         return [StepRow.read(data) async for _, data in self.reader(STEPS).scan(*steps_range(run))]
 
     async def step(self, run: RunRow, number: int) -> StepRow | None:
-        """Return the step of this number, if there is one."""
+        """Return the run's step row with this number, or None."""
         data = await self.reader(STEPS).get(_step_key(run.uid, number))
         return None if data is None else StepRow.read(data)
 
@@ -309,7 +328,7 @@ class RunRows(Spaces):
         self.save_steps(run, [(step, replaced)])
 
     def save_steps(self, run: RunRow, steps: Iterable[tuple[StepRow, StepRow | None]]) -> None:
-        """Save several steps, each with its earlier row."""
+        """Save several steps. Each comes with its earlier row or None; an earlier row of another number is deleted."""
         uid = bytes.fromhex(run.uid)
         rows: dict[bytes, bytes | None] = {}
         for step, replaced in steps:
@@ -329,7 +348,7 @@ class RunRows(Spaces):
         self.write(FAILURES, {run_failure_key(run): failure.to_bytes()})
 
     def save_step_failure(self, run: RunRow, step: StepRow, failure: Failure) -> None:
-        """Save a failed attempt, which may take the place of an earlier one."""
+        """Save a step's failed attempt. It may overwrite an earlier attempt, since a step keeps only a few."""
         self.write(FAILURES, {step_failure_key(run, step, failure): failure.to_bytes()})
 
     # ------------------------------------------------------------ signals
@@ -347,7 +366,11 @@ class RunRows(Spaces):
             self.write(INBOX, {key_of_position(inbox.stop): signal.to_bytes()}, header)
 
     async def distribute(self, max_rows: int) -> AsyncIterator[tuple[str, str]]:
-        """Give signals of the inbox to runs. Yield the run's id and the signal's name for each copy."""
+        """Copy signals from the inbox to their runs, up to about `max_rows` rows.
+
+        Yields:
+            The run's id and the signal's name, for each copy.
+        """
         rows_left = max_rows
         while rows_left > 0:
             inbox = self.inbox
@@ -377,7 +400,12 @@ class RunRows(Spaces):
                 self.write(INBOX, {key: None}, list_header(inbox.start + 1, inbox.stop))
 
     async def cancel(self, run: RunRow, came: int) -> None:
-        """Give a run its cancellation, past the inbox. Of several cancellations, the first counts."""
+        """Write a run's cancellation signal directly, bypassing the inbox.
+
+        Args:
+            run: the run to cancel.
+            came: when the request arrived, in Unix milliseconds. Of several cancellations, the earliest time is kept.
+        """
         earlier = await self.first_signal(run, CANCEL)
         if earlier is not None:
             came = min(came, earlier.signal.at)
@@ -391,7 +419,7 @@ class RunRows(Spaces):
         return any(row.kind is StepKind.CANCEL for row in await self.steps(run))
 
     async def first_signal(self, run: RunRow, name: str) -> ReceivedSignal | None:
-        """Return the oldest signal of a name that a run has not taken."""
+        """Return the run's oldest unconsumed signal with this name, or None."""
         prefix = _signals_prefix(run.uid, name)
         rows = [row async for row in self.reader(SIGNALS).scan(prefix, after(prefix), limit=1)]
         if not rows:

@@ -13,7 +13,7 @@ from typing import Final
 
 
 class RunState(StrEnum):
-    """Where a run stands."""
+    """The status of a workflow run."""
 
     #: It waits for a slot of its queue, or before that for the time of a delayed start.
     QUEUED = "queued"
@@ -29,7 +29,7 @@ class RunState(StrEnum):
 
 
 class RunEvent(StrEnum):
-    """What happens to a run."""
+    """An event that moves a run from one `RunState` to another."""
 
     #: It gets a new ticket for its queue, or its start is delayed.
     ENQUEUE = auto()
@@ -97,7 +97,7 @@ RUN_TRANSITIONS: Final[dict[RunState, dict[RunEvent, RunState]]] = {
 
 
 class StepKind(StrEnum):
-    """What a workflow's code has asked for. Each kind has a `StepRow`."""
+    """The kind of request that a workflow's code has made. Each request is saved as a `StepRow`."""
 
     STEP = "step"
     CHILD = "child"
@@ -106,12 +106,12 @@ class StepKind(StrEnum):
     #: A slot in the queue of another workflow of the actor, which the code calls.
     SLOT = "slot"
     PATCH = "patch"
-    #: No request: this row says when the code has got the run's cancellation.
+    #: Not a request: this row records when the run's cancellation was delivered to the code.
     CANCEL = "cancel"
 
 
 class StepState(StrEnum):
-    """Where a step stands."""
+    """The status of a step, or of another request of a workflow's code."""
 
     #: The code has asked for it. It may have had its effect, if that is outside the cluster.
     STARTED = "started"
@@ -124,7 +124,7 @@ class StepState(StrEnum):
 
 
 class StepEvent(StrEnum):
-    """What happens to a step."""
+    """An event that moves a step from one `StepState` to another."""
 
     START = auto()
     #: An attempt has failed, and another will follow.

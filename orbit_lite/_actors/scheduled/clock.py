@@ -1,8 +1,8 @@
 """The time of day by which scheduled calls, sleeps and timeouts are due.
 
-It is this machine's, unless the clocks of the other members outvote it. Of two clocks that disagree the earlier one
-counts: a call may be late, but not early. The others' times are carried forward by the monotonic clock, so a step of
-this machine's clock is outvoted at once.
+It is this machine's time, unless the clocks of the other members outvote it. If two clocks disagree, the earlier time
+counts: a call may be late, but not early. The monotonic clock advances the other members' times between readings, so a
+sudden jump of this machine's clock is outvoted at once.
 """
 
 from __future__ import annotations
@@ -18,19 +18,29 @@ TOLERANCE_MS: Final = 500
 
 
 def monotonic_ms() -> int:
-    """Return the time by a clock that nobody sets, and that all processes of the machine share."""
+    """Return the monotonic time in milliseconds, which is the same in all processes of the machine."""
     return time.monotonic_ns() // 1_000_000
 
 
 class Reading(NamedTuple):
-    """Another clock. base_ms: its Unix time minus `monotonic_ms`. error_ms: by how much that may be off."""
+    """A measurement of another member's clock.
+
+    Attributes:
+        base_ms: that clock's Unix time minus this machine's `monotonic_ms()`.
+        error_ms: the maximum error of `base_ms`.
+    """
 
     base_ms: int
     error_ms: int = 0
 
 
 class Clock:
-    """readings: the other clocks, by their owners. Replace the mapping to change it: any thread may call `now`."""
+    """The cluster's time of day: the median of this machine's clock and the other members' clocks.
+
+    Attributes:
+        readings: the other members' clocks, by owner. Replace the whole mapping to change it, because any thread may
+            call `now`.
+    """
 
     def __init__(self) -> None:
         self.readings: Mapping[object, Reading] = {}

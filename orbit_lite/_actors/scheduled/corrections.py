@@ -33,7 +33,8 @@ _log = logging.getLogger("orbit_lite.records")
 
 #: Seconds between two looks at the clock.
 _WATCH_INTERVAL: Final = 1.0
-#: Seconds after a step until the calls are read again: a turn may have read the clock before it, and committed later.
+#: Seconds after a clock jump until the calls are scanned again: a turn may have read the clock before the jump, and
+#: committed later.
 _SECOND_LOOK: Final = 3.0
 #: Calls that are read at once.
 _PAGE: Final = 200
@@ -48,7 +49,7 @@ MAX_REFUSED_MS: Final = 60_000
 
 
 def plan_for(call: lite.RecordedCall, due: int) -> Plan | None:
-    """Return the plan that a call has for its round of this time, if any."""
+    """Return a repeating call's saved `Plan` if that belongs to the round with this due time, or else None."""
     return Plan(call.plan_ms, call.fired_ms) if due and call.plan_due_ms == due else None
 
 
@@ -60,7 +61,7 @@ def unchanged(call: lite.RecordedCall) -> lite.RecordedCallUpdate:
 
 
 def next_round(call: lite.RecordedCall, now: int) -> lite.RecordedCallUpdate | None:
-    """Return the update that gives a repeating call its next time before an attempt; None if it has that already."""
+    """Return the update that saves a repeating call's next time before an attempt, or None if it is saved."""
     plan = plan_for(call, call.due_ms)
     if plan is None:
         plan = plan_for(call, call.next_ms)
@@ -79,10 +80,12 @@ def next_round(call: lite.RecordedCall, now: int) -> lite.RecordedCallUpdate | N
 
 
 def correction(call: lite.RecordedCall, now: int, longest_wait: int | None = None) -> lite.RecordedCallUpdate | None:
-    """Return the update that brings a call forward, if it needs one.
+    """Return the update that moves a call earlier after the clock was set back, or None if its time is right.
 
     Args:
-        longest_wait: the milliseconds by which the library may have put the call off, if it has chosen its time.
+        call: the scheduled call.
+        now: the current time.
+        longest_wait: if the library has chosen the call's time, the most milliseconds that it can have chosen to wait.
     """
     update = unchanged(call)
     if call.attempts or call.at_ms > call.due_ms:  # it has failed, or found no room
@@ -106,7 +109,11 @@ def _set_plan(update: lite.RecordedCallUpdate, due: int, plan: Plan) -> None:
 
 
 class ClockSteps:
-    """Notices that the time of day was set. now: returns it in milliseconds."""
+    """Detects jumps of the time of day, by comparing it with the event loop's monotonic clock.
+
+    Args:
+        now: returns the time of day, in milliseconds.
+    """
 
     def __init__(self, now: Callable[[], int]) -> None:
         self._now = now
@@ -116,7 +123,10 @@ class ClockSteps:
         return self._now() - 1000 * asyncio.get_running_loop().time()
 
     def take(self) -> float:
-        """Return the milliseconds by which the clock was set forward since the last step; 0 within `SLACK_MS`."""
+        """Return by how many ms the clock has jumped since the last reported jump; negative if it was set back.
+
+        A jump within `SLACK_MS` gives 0.
+        """
         step = self._read_lead() - self._lead
         if abs(step) <= SLACK_MS:
             return 0.0
@@ -125,10 +135,10 @@ class ClockSteps:
 
 
 class Corrections:
-    """Looks through the calls of a store.
+    """Scans a store's scheduled calls, and moves those earlier that a wrong clock has timed too late.
 
     Args:
-        longest_wait_of: see `correction`.
+        longest_wait_of: takes an actor and its call, and returns the argument `longest_wait` of `correction`.
     """
 
     def __init__(
@@ -146,7 +156,12 @@ class Corrections:
         self._next_look = math.inf
 
     async def watch(self, leads: Callable[[], bool], on_step: Callable[[], None]) -> None:
-        """Watch the clock until cancelled. on_step: called after it was set, in either direction."""
+        """Watch the clock until cancelled, and scan the calls when it was set back, and also periodically.
+
+        Args:
+            leads: returns whether this node is responsible for scheduled calls. Only then does it scan periodically.
+            on_step: is called after the clock has jumped in either direction.
+        """
         loop = asyncio.get_running_loop()
         steps = ClockSteps(self._journal.now)
         set_back_at = math.inf
@@ -166,7 +181,10 @@ class Corrections:
                 self.begin(with_drivers=False)
 
     def begin(self, *, with_drivers: bool = True) -> None:
-        """Look through all calls, from the first one."""
+        """Start a background scan of all calls, and cancel any scan that is under way.
+
+        With `with_drivers=False`, the scan leaves the waits alone that the library has chosen for its own calls.
+        """
         if self._looking is not None:
             self._looking.cancel()
         self._next_look = math.inf

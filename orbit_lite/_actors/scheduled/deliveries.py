@@ -49,7 +49,7 @@ _MAX_UNDER_WAY: Final = 20_000
 _SLOW_PER_EXTRA: Final = 4
 #: Seconds after which a call is slow.
 _SLOW: Final = 0.05
-#: That time doubles with each `_AT_ONCE` actors that have drivers under way, so often at most. Drivers are short, so
+#: `_SLOW` doubles for every `_AT_ONCE` actors that have drivers under way, at most so many times. Drivers are short, so
 #: if many actors are slow to answer them, the nodes are busy, and further calls would only make that worse.
 _MAX_DOUBLINGS: Final = 9
 #: So many times the lag of the event loop is added to `_SLOW`: a busy node needs no more calls.
@@ -60,7 +60,7 @@ _GATHER: Final = 0.005
 _PER_GATHER: Final = 500
 #: A cluster is busy with so many calls under way, or after so many scans in a row that began no call.
 _BUSY: Final = 4
-#: Overdue calls that are taken for those which a lost node had begun.
+#: The maximum number of overdue calls that are presumed to have been begun by a lost node.
 _DOUBTS: Final = 1_000
 #: A call that has found no room is made again after half of its delay, but after at least so many milliseconds.
 _MIN_REFUSED_MS: Final = 1_000
@@ -88,9 +88,10 @@ SavedCall: TypeAlias = lite.RecordedCall
 
 
 class Treatment(NamedTuple):
-    """How a scheduled call differs from one that an actor's own code has scheduled."""
+    """Special handling for a scheduled call that the library has made, rather than an actor's own code."""
 
-    #: It drives accepted work, and is short. It does not queue behind other calls, and outlasts any deploy.
+    #: The call is a *driver*: a short call that moves accepted work on, such as a run's wake-up. It does not queue
+    #: behind other calls, and outlasts any deploy.
     is_driver: bool = False
     #: While no node hosts its receiver's type, it waits, and uses up no attempts.
     may_be_dormant: bool = False
@@ -106,15 +107,16 @@ def _keeps_failing(call: SavedCall | lite.RecordedCallUpdate) -> bool:
 
 
 class Deliveries:
-    """Makes a cluster's scheduled calls.
+    """Makes a cluster's scheduled calls when they are due, and retries the calls that fail.
 
     Args:
         journal: saves how each attempt has ended.
-        store: has the calls.
-        leads: returns whether this node does the work now.
-        longest_pause: maximum seconds between polls.
-        check_clock: awaited when this node takes the work over, before it trusts the journal's time.
-        last_held: while a restore has paused the cluster, only the drivers after this number are made.
+        store: holds the calls.
+        leads: returns whether this node is currently responsible for making the calls.
+        longest_pause: the maximum seconds between polls.
+        check_clock: awaited when this node becomes responsible, before it trusts the journal's time.
+        last_held: returns None, or the number of the last restored call while a restore has paused the cluster. Then
+            only the drivers (see `Treatment`) with higher numbers are made.
     """
 
     def __init__(
@@ -155,7 +157,7 @@ class Deliveries:
         self._next_warnings: dict[str, float] = {}  # by the actor types that no node hosts, in the loop's time
 
     def start(self, calls: InvocationHandler) -> None:
-        """Begin. calls: makes a call wherever the actor lives."""
+        """Start making the due calls in the background. `calls` delivers a call to its actor, on whichever node."""
         self._store.on_recorded = self._wakeup.set
         self._store.is_soon = self._is_soon
         self._tasks.spawn(self._work(calls), "scheduled calls")
@@ -172,7 +174,10 @@ class Deliveries:
         return _ORDINARY
 
     def _longest_wait_of(self, actor: str, call: SavedCall) -> int | None:
-        """Return by how many milliseconds a feature puts one of its own calls off at most, if it may be made early."""
+        """Return the most milliseconds by which the library can have postponed one of its own calls.
+
+        None means that the call must never be made early. A feature with calls of its own overrides this.
+        """
         return None
 
     def _is_soon(self, at_ms: float) -> bool:
@@ -200,7 +205,7 @@ class Deliveries:
             except OrbitError as error:  # the store cannot be read, perhaps for a while
                 _log.error("scheduled calls wait: %s", error)
                 pause = self._longest_pause
-            if is_held:  # nothing tells of the end of that
+            if is_held:  # no event announces the end of the restore's pause
                 pause = min(pause, _TURN)
             # In virtual time, an endless chain of calls must not stop the clock.
             empty_scans = 0 if self._begun > begun and loop.time() > scanned else empty_scans + 1
@@ -277,7 +282,10 @@ class Deliveries:
         self._wakeup.set()
 
     async def _deliver(self, calls: InvocationHandler, actor: str, call: SavedCall, *, was_lost: bool) -> None:
-        """Make a call once, and note in the log how that ended. was_lost: an attempt may have ended with a node."""
+        """Make one attempt at a scheduled call, and save how the attempt has ended.
+
+        `was_lost` says that an earlier attempt may have been running on a node that failed.
+        """
         update = lite.RecordedCallUpdate(number=call.number, due_ms=call.due_ms, next_ms=call.next_ms)
         treatment = self._treatment_of(actor, call)
         admission = self._for_drivers if treatment.is_driver else self._for_methods
@@ -335,7 +343,7 @@ class Deliveries:
             await asyncio.sleep(_TURN)
 
     async def _correct(self, call: SavedCall, update: lite.RecordedCallUpdate) -> None:
-        """Bring a repeating call forward that an attempt has left at a time of a wrong clock. Raises OrbitError."""
+        """After an attempt, move a repeating call earlier if a clock that was ahead has timed it. Raises OrbitError."""
         source = update if update.plan_due_ms else call
         call = replace(call, plan_due_ms=source.plan_due_ms, plan_ms=source.plan_ms, fired_ms=source.fired_ms)
         if update.is_done:
@@ -393,7 +401,7 @@ class Deliveries:
                 self._failing.discard(number)
 
     async def find(self, due: int, limit: int) -> dict[int, LaterCall]:
-        """Return the oldest calls of a time, by their numbers. Raises OrbitError."""
+        """Return the oldest `limit` scheduled calls with this due time, by their numbers. Raises OrbitError."""
         calls = await self._store.read(lambda state: state.calls_at(due, limit))
         return {call.number: call_from_proto(call) for _, call in calls}
 

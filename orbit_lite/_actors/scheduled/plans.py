@@ -1,4 +1,4 @@
-"""When a repeating call or a schedule fires next, although the clock may have been set back. Pure.
+"""Computes when a repeating call or a schedule fires next, even if the clock was set back. It does no I/O.
 
 - An interval fires one period from now at the latest.
 - A cron rule fires at its next time that has not fired yet, even if a later time has.
@@ -29,7 +29,7 @@ class Plan(NamedTuple):
     fired: Sequence[int] = ()
 
     def after_firing(self, rule: str, now: int) -> Plan:
-        """Return the plan once the call has fired now, which stands for the latest of the times that are due."""
+        """Return the next plan after the call has fired at `now`. One firing covers all times that were due."""
         following = next_time(rule, self.time, now)
         if not is_cron(rule):
             return Plan(following)
@@ -37,7 +37,7 @@ class Plan(NamedTuple):
         return Plan(_first_unfired(fired, following), fired)
 
     def corrected(self, rule: str, now: int, zone: tzinfo = UTC) -> Plan:
-        """Return the plan with an earlier time, if its own was computed by a clock that was ahead."""
+        """Return the plan, moved to an earlier time if a clock that was ahead has computed its time."""
         if not is_cron(rule):
             latest = next_time(rule, now, now)
             return self if self.time <= latest + SLACK_MS else Plan(latest)
@@ -46,12 +46,12 @@ class Plan(NamedTuple):
 
 
 def has_fired(fired: Sequence[int], time: int) -> bool:
-    """Return whether a time lies in one of the ranges."""
+    """Return whether `time` lies in one of the ranges of `fired`, a flat list of starts and exclusive ends."""
     return any(start <= time < end for start, end in _ranges(fired))
 
 
 def with_fired(fired: Sequence[int], start: int, end: int) -> list[int]:
-    """Return the ranges with one more."""
+    """Return the flat list of ranges `fired` with the range from `start` to `end` merged in."""
     merged: list[list[int]] = []
     for first, last in sorted([*_ranges(fired), (start, end)]):
         if merged and first <= merged[-1][1]:
@@ -64,7 +64,7 @@ def with_fired(fired: Sequence[int], start: int, end: int) -> list[int]:
 
 
 def _first_unfired(fired: Sequence[int], time: int) -> int:
-    """Return this time of a cron rule, or the first one after it that has not fired."""
+    """Return `time` if the cron rule has not fired at that time, or else the rule's next unfired time."""
     for start, end in _ranges(fired):
         if start <= time < end:
             time = end

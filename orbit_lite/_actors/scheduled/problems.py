@@ -1,4 +1,4 @@
-"""Reads why a scheduled call has failed. The store has only a sentence for that, the call's `problem`.
+"""Classifies why a scheduled call has failed, from the only evidence in the store: its message, `problem`.
 
 Earlier releases have saved these sentences and still read them, so their beginnings are part of the stored format. No
 other module looks into them.
@@ -34,12 +34,12 @@ class CallProblem(Enum):
 
     @property
     def needs_deploy(self) -> bool:
-        """Whether only other code mends it, so that it is futile to wait."""
+        """Whether only a deploy of other code can fix the failure, so that waiting for a retry is futile."""
         return self in (CallProblem.FAILED, CallProblem.NO_HOST)
 
     @property
     def is_unanswered(self) -> bool:
-        """Whether an attempt has failed, and may have done so without its receiver's answer."""
+        """Whether the last attempt has failed, possibly without any answer from its receiver."""
         return self in (CallProblem.NO_HOST, CallProblem.OTHER)
 
 

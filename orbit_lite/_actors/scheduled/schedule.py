@@ -36,9 +36,16 @@ _PLAIN = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?(ms|s|m|h|d)?")
 def arguments_for(
     method: Method, args: Sequence[object], keywords: Mapping[str, object] | None = None, *, is_saved: bool = False
 ) -> str:
-    """Return the text of a scheduled call's or a run's arguments, given as their types or in their JSON form.
+    """Encode the arguments of a scheduled call or a run as JSON text.
 
-    is_saved: stamp them. Raises OrbitError if the method would refuse them.
+    Args:
+        method: the method that will be called.
+        args: the positional arguments, as their annotated types or in their JSON form.
+        keywords: the keyword arguments, in the same forms.
+        is_saved: add each argument's stamp, which identifies the version of its type.
+
+    Raises:
+        OrbitError: the method would refuse the arguments.
     """
     if method.gives_many:
         raise method.refuse_form()
@@ -55,7 +62,7 @@ def arguments_for(
 
 
 def write_arguments(binding: Binding, args: Sequence[object], *, is_saved: bool = False) -> str:
-    """Like `arguments_for`, for values in the order of a binding."""
+    """Encode arguments that are in the order of `binding` as JSON text; see `arguments_for`."""
     method = binding.method
     values: list[Json] = []
     for arg, (name, form) in zip(args, method.forms(len(args)), strict=True):
@@ -83,7 +90,7 @@ def check_name(name: object) -> str:
 
 
 def rule_of(every: Duration) -> str:
-    """Return how a call repeats, as `next_time` reads it; empty: it does not. Raises OrbitError."""
+    """Convert the option `every` to the rule text that `next_time` reads; "" for no repeat. Raises OrbitError."""
     if not every:
         return ""
     if isinstance(every, str) and _PLAIN.fullmatch(every):
@@ -113,34 +120,36 @@ def first_time(now: int, after: float, at: object, rule: str) -> int:
 
 
 def check_time(due: int) -> int:
-    """Return the time if a call can be scheduled for it. Raises ParseError for one after the year 9999."""
+    """Validate a call's due time, and return it, raised to 0 if negative. Raises ParseError after the year 9999."""
     if due > _LATEST:
         raise ParseError("a scheduled call is due in the year 9999 at the latest")
     return max(0, due)
 
 
 def moment_of(time: int, zone: tzinfo) -> datetime:
-    """Return a time as a datetime in a zone."""
+    """Convert Unix milliseconds to a datetime in a time zone."""
     return (datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time)).astimezone(zone)
 
 
 def is_cron(every: str) -> bool:
-    """Return whether a rule is a cron rule, and no duration."""
+    """Return whether a repeat rule is a cron expression rather than a duration."""
     return " " in every.strip()
 
 
 def latest_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
-    """Return the last time of a rule from `due` to `now`, however many lie between; `due` if that is later."""
+    """Return a repeat rule's last time between `due` and `now`, or `due` if the rule has no later time by `now`."""
     if next_time(every, due, due, zone) > now:
         return due
     return due + bisect_right(range(due, now), now, key=lambda time: next_time(every, due, time, zone))
 
 
 def next_time(every: str, due: int, now: int, zone: tzinfo = UTC) -> int:
-    """Return the first time after `due` and `now`, skipping missed times.
+    """Return a repeat rule's first time after both `due` and `now`. Missed times are skipped.
 
-    every: a duration such as "90s", counted from `due`, or a cron rule such as "0 9 * * MON-FRI", in `zone`. Raises
-    ParseError.
+    `every` is a duration such as "90s", counted from `due`, or a cron rule such as "0 9 * * MON-FRI", read in `zone`.
+
+    Raises:
+        ParseError: the rule is invalid.
     """
     after = max(due, now)
     if is_cron(every):
