@@ -30,8 +30,8 @@ __all__ = ["WINDOW", "FirstSeen", "Sessions"]
 #: Results kept for each session.
 WINDOW = 128
 
-_HEAD = struct.Struct(">IQI")  # _MARK, index of the last entry of any forgotten session, number of sessions
-_MARK = 0xFFFFFFFF  # older tables lack it: they begin with the number of sessions, and have no indices
+_HEAD = struct.Struct(">IQI")  # _MAGIC, index of the last entry of any forgotten session, number of sessions
+_MAGIC = 0xFFFFFFFF  # older tables lack it: they begin with the number of sessions, and have no indices
 _OLD_HEAD = struct.Struct(">I")
 _SESSION = struct.Struct(">IQHQ")  # length of the name, floor, number of results, index of the last entry
 _OLD_SESSION = struct.Struct(">IQH")
@@ -109,7 +109,7 @@ class Sessions:
         """Return the table as bytes; equal tables give equal bytes. for_first_release: if it has no indices."""
         is_old = for_first_release and not self.has_indices
         count = len(self._sessions)
-        parts = [_OLD_HEAD.pack(count) if is_old else _HEAD.pack(_MARK, self._forgotten, count)]
+        parts = [_OLD_HEAD.pack(count) if is_old else _HEAD.pack(_MAGIC, self._forgotten, count)]
         for client, session in self._sessions.items():
             name = client.encode()
             sizes = len(name), session.floor, len(session.results)
@@ -126,7 +126,7 @@ class Sessions:
         try:
             (count,) = _OLD_HEAD.unpack_from(data)
             head, one = _OLD_HEAD, _OLD_SESSION
-            if count == _MARK:
+            if count == _MAGIC:
                 head, one = _HEAD, _SESSION
                 _, forgotten, count = _HEAD.unpack_from(data)
             at = head.size

@@ -66,8 +66,8 @@ TO_STORE = "orbit-raft-to-store"
 _SAFE = "!\"#$&'()*+,/:;<=>?@[\\]^`{|}"
 
 #: Later than every real life of a store.
-_NO_LIFE = (1 << 63) - 1
-_LIFE_DIGITS = 19
+_NO_INCARNATION = (1 << 63) - 1
+_INCARNATION_DIGITS = 19
 
 _WHAT_TO_DO = "remove it from the cluster, then add it again with an empty directory"
 
@@ -109,15 +109,15 @@ def store_name(store_id: str, life: str) -> str:
 
 def without_future(store: str) -> str:
     """Return the name to remember for a store that turned out to be an older copy: all its lives are invalid."""
-    return store_name(_parts(store)[0], f"{_NO_LIFE}-")
+    return store_name(_parts(store)[0], f"{_NO_INCARNATION}-")
 
 
 def _parts(store: str) -> tuple[str, int, str]:
     """Return the id, the number of the life and its random part. A name without a life has number 0."""
-    store_id, slash, life = store.rpartition("/")
-    number, dash, luck = life.partition("-")
-    if slash and dash and number.isascii() and number.isdigit() and len(number) <= _LIFE_DIGITS:
-        return store_id, int(number), luck
+    store_id, slash, incarnation = store.rpartition("/")
+    number, dash, random_part = incarnation.partition("-")
+    if slash and dash and number.isascii() and number.isdigit() and len(number) <= _INCARNATION_DIGITS:
+        return store_id, int(number), random_part
     return store, 0, ""
 
 
@@ -125,8 +125,8 @@ def is_news(remembered: str | None, store: str) -> bool:
     """Return whether to remember this store instead: it is the first one, or the same one in a later life."""
     if remembered is None or remembered == store:
         return remembered is None
-    (known_id, known_life, _), (store_id, life, _) = _parts(remembered), _parts(store)
-    return known_id == store_id and known_life < life
+    (known_id, known_number, _), (store_id, number, _) = _parts(remembered), _parts(store)
+    return known_id == store_id and known_number < number
 
 
 def is_copy(store: str, other: str) -> bool:
@@ -151,11 +151,11 @@ def check_store(node_id: NodeId, store: str, remembered: str | None, who: str | 
     """
     if remembered is None or remembered == store:
         return
-    known_id, known_life, known_luck = _parts(remembered)
-    store_id, life, luck = _parts(store)
+    known_id, known_number, known_random = _parts(remembered)
+    store_id, number, random_part = _parts(store)
     if known_id != store_id:
         reason = f"{node_id} is known with another store: it has lost its data; {_WHAT_TO_DO}"
-    elif (life, luck) != (known_life, known_luck) and life <= known_life:
+    elif (number, random_part) != (known_number, known_random) and number <= known_number:
         reason = f"{node_id} runs on an older copy of its store, which lacks what it has promised; {_WHAT_TO_DO}"
     else:
         return
