@@ -4,5 +4,5 @@ __all__: list[str] = []
 
 
 def hook_dirs() -> list[str]:
-    """Return the folders that have hooks."""
+    """Return the folders in which PyInstaller finds this library's hook."""
     return list(__path__)

@@ -7,7 +7,7 @@ _LEFT_OUT = ("orbit_lite._pyinstaller", "orbit_lite.django", "orbit_lite.testing
 
 
 def hook(api: Any) -> None:
-    """Add them to a build."""
+    """Add the modules, data files and package metadata that the library loads at run time to a PyInstaller build."""
     from PyInstaller.utils import hooks  # noqa: PLC0415  # tools that import every module need no PyInstaller
 
     for package in ("orbit_lite", "orbit_proto"):

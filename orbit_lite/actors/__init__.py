@@ -1,4 +1,4 @@
-"""Actors: their types, their homes, and their calls, which run one at a time."""
+"""The public names for declaring, hosting and calling actors: named objects that run one call at a time."""
 
 from typing import TYPE_CHECKING
 

@@ -24,12 +24,12 @@ _MAX_SILENCE: Final = 30.0
 
 
 class Meter:
-    """One transfer.
+    """Counts and logs the progress of one transfer of a snapshot or of a machine's state.
 
     Attributes:
-        done: the bytes so far.
-        total: the bytes in all; 0 while they are unknown.
-        told: the progress that the log has last got; empty before the first bytes.
+        done: the bytes transferred so far.
+        total: the size of the whole transfer; 0 while it is unknown.
+        told: the progress text that was logged last; empty before the first bytes.
     """
 
     def __init__(self, node_id: NodeId, direction: Direction, subject: str) -> None:
@@ -51,11 +51,15 @@ class Meter:
 
     @property
     def progress(self) -> str:
-        """How far it is, for people."""
+        """The progress of the transfer, as text for people."""
         return share_of(self.done, self.total)
 
     def advance(self, size: int, total: int) -> None:
-        """Count further bytes. Log the first ones, and later ones now and then. total: 0 if it is unknown."""
+        """Count `size` more bytes. Log the progress at the first call, and then every few seconds.
+
+        Args:
+            total: the size of the whole transfer, or 0 if it is unknown.
+        """
         self.done += size
         self.total = max(total, self.done) if total else 0
         self._moved = self._now()
@@ -65,7 +69,11 @@ class Meter:
             _log.info("node %s %s %s: %s", self._node_id, self.direction, self.subject, self.told)
 
     def end(self, problem: str = "") -> None:
-        """Log the outcome, if anything was transferred. problem: why the transfer is incomplete."""
+        """Log the outcome of the transfer, if any bytes were transferred.
+
+        Args:
+            problem: why the transfer is incomplete; empty if it succeeded.
+        """
         if not self.told:
             return
         if problem:
@@ -95,7 +103,11 @@ class Meters:
 
     @contextmanager
     def measure(self, direction: Direction, subject: str) -> Iterator[Meter]:
-        """Show a transfer while the block runs. subject: completes "the node sends"."""
+        """Yield a meter for one transfer, which appears in the log and the metrics while the block runs.
+
+        Args:
+            subject: the thing that is transferred, in words that can follow "the node sends".
+        """
         number = self._add(direction, subject)
         try:
             yield self._meters[number]
@@ -105,7 +117,10 @@ class Meters:
         self._meters.pop(number).end()
 
     def note_chunk(self, direction: Direction, subject: str, offset: int, size: int, total: int) -> None:
-        """Show the transfer of a snapshot that needs several chunks. Raft has no event for one that is given up."""
+        """Record one chunk in the progress of a snapshot's transfer. A snapshot of a single chunk is not shown.
+
+        Raft does not report an abandoned transfer, so a transfer without a chunk for `_MAX_SILENCE` seconds is dropped.
+        """
         self._drop_silent()
         key = direction, subject
         if key not in self._chunked:

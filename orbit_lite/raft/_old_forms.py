@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.raft`."""
+"""Adapters that keep the deprecated calls and interfaces of `orbit_lite.raft` working."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from orbit_lite.raft import RaftConfig, RaftConsensus, RaftMetrics, SnapshotMeta
 
 
 def named(machines: Mapping[str, object] | None, **old: StateMachine | None) -> dict[str, object]:
-    """Return the machines, and the old ones under the names that their entries have in the log."""
+    """Merge the state machines from deprecated arguments into `machines`, under their names in the log."""
     given = {name: machine for name, machine in old.items() if machine is not None}
     if twice := given.keys() & (machines or {}).keys():
         raise ConfigurationError(f"machines: {min(twice)!r} is given twice: leave out the deprecated argument")
@@ -45,7 +45,10 @@ def raft_consensus(
 
 
 class _Store:
-    """A LogStore over an old one, which takes a snapshot in one call, and is used by one thread at a time."""
+    """Adapts a store with the old interface to `LogStore`.
+
+    An old store takes a whole snapshot in one call, and only one thread may use it at a time.
+    """
 
     life = ""
 
@@ -73,7 +76,10 @@ class _Store:
 
 
 def start(new: Callable[..., Awaitable[None]], self: RaftConsensus, transport: Any) -> Awaitable[None]:
-    """Start with a transport that lacks only `fetch_state`. As a plain one it would lose snapshots and forwarding."""
+    """Start consensus with an old `LiteRaftTransport` that lacks `fetch_state`, by adding a method that raises.
+
+    Otherwise it would count as a plain `RaftTransport`, and lose snapshots and forwarding.
+    """
 
     def fetch_state(target: NodeId, machine: str, index: int) -> NoReturn:
         raise ClusterError(f"the transport has no fetch_state, which the large state machine {machine!r} needs")
@@ -95,7 +101,7 @@ def proposal(machine: object, data: bytes | None, kind: str | None) -> tuple[str
 
 
 def snapshot_pieces(machine: StateMachine, write: Callable[[], bytes]) -> Iterable[bytes]:
-    """Return the pieces of a snapshot that is a function, which runs when the first piece is needed."""
+    """Adapt a deprecated `snapshot()` that returned a function: return an iterator that calls the function lazily."""
 
     def pieces() -> Iterator[bytes]:
         yield write()

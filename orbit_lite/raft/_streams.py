@@ -1,4 +1,4 @@
-"""Carries a copy between the event loop and code that blocks, a piece at a time, so that neither stores it."""
+"""Streams a large state between the event loop and blocking code, piece by piece, so that neither stores all of it."""
 
 from __future__ import annotations
 
@@ -69,7 +69,11 @@ async def consume_in_thread(pieces: AsyncIterator[bytes], consume: Callable[[Ite
 
 
 class _Pipe:
-    """Hands pieces from the loop to a thread. room: how many may wait."""
+    """A bounded queue that carries pieces of bytes from the event loop to a thread.
+
+    Args:
+        room: how many pieces may wait in the queue.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, room: int) -> None:
         self._loop = loop
@@ -87,7 +91,7 @@ class _Pipe:
             self.end(None)
 
     def end(self, error: Exception | None) -> None:
-        """Let `drain` return or raise after the pieces that wait."""
+        """End the stream: after the queued pieces, `drain` raises `error`, or returns if that is None."""
         self._items.put(error)
 
     def drain(self) -> Iterator[bytes]:

@@ -1,8 +1,8 @@
-"""Members that still run the first release, f0ac31c, which knows none of the later formats.
+"""Lets a cluster upgrade from the first release, f0ac31c, which knows none of the later formats.
 
-It takes a store whose name has a life for a lost one, refuses commands with `since`, and reads only snapshots that
-have one piece of each machine. So a node whose store that release wrote uses none of these until every member has said
-that it runs a later one. Until then the first release can also take the store back.
+That release takes a store whose name has an incarnation for a lost store, refuses commands with `since`, and reads only
+snapshots that have one piece of each machine. So a node whose store that release wrote uses none of these formats until
+every member has said that it runs a later release. Until then the node can also be rolled back to the first release.
 """
 
 from __future__ import annotations

@@ -77,7 +77,10 @@ class Peers:
             self._search = self.spawn(self._search_addresses(self._asking))
 
     def _unlisted(self) -> dict[NodeId, str]:
-        """Return the other members that have no address in the log, as founders do, with the transport's or ""."""
+        """Return the address of each other member that has no address in the log, as is usual for founders.
+
+        The addresses come from the transport, and are "" where it knows none.
+        """
         addresses = getattr(self.transport, "addresses", None)
         if not callable(addresses):
             return {}
@@ -105,7 +108,7 @@ class Peers:
     # ------------------------------------------------------------ who counts
 
     def introduction(self) -> Introduction:
-        """Return how this node introduces itself."""
+        """Return the description of this node that peers get when they ask who it is."""
         core, stores = self.core, self.store.peers()
         mine = store_name(self.store.store_id, self.store.life)
         members = {str(member.node_id): stores.get(member.node_id, "") for member in core.configuration.members}
@@ -117,7 +120,10 @@ class Peers:
         return Introduction(self.cluster_id, name, mine, founding, position, members, self.kinds, addresses=addresses)
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Return if this node trusts the other one. Otherwise ask the members about it, and raise ClusterMismatch."""
+        """Check that a calling node is a member, or that a member has vouched for it.
+
+        If not, start asking the known nodes for their members, and raise ClusterMismatch.
+        """
         if self.core.is_member(node_id) or self._vouching.counts(node_id, store):
             return
         refusal = self._vouching.refusal(node_id, self._node_id)
@@ -144,12 +150,12 @@ class Peers:
         return False
 
     def ask_around(self) -> None:
-        """Ask who is in the cluster, unless this was done recently."""
+        """Start asking the known nodes for their lists of members, unless this was done recently."""
         if self._vouching.begin(asyncio.get_running_loop().time()):
             self.spawn(self._ask_around())
 
     def believe(self, said: Introduction) -> None:
-        """Trust the member list from a node that the operator named."""
+        """Trust the members that a node lists in its introduction, because the operator has named that node."""
         now = asyncio.get_running_loop().time()
         self._vouching.end((said,), self.store.peers(), self.core.configuration.founding, now)
 
@@ -161,10 +167,14 @@ class Peers:
     # ------------------------------------------------------------ what members can apply
 
     async def check_kind(self, kind: str, needs_all: bool = False) -> None:
-        """Return once it is known that all members can apply entries of this kind.
+        """Wait until all members are known to have the state machine for entries of this kind.
 
-        For a member that is down, its last answer applies, unless `needs_all`. Raises MachineMissing when one cannot
-        apply them, ProposalDropped when one does not answer and has said nothing to this node before.
+        Args:
+            needs_all: every member must answer now. Otherwise, the last answer of a member that is down counts.
+
+        Raises:
+            MachineMissing: a member cannot apply such entries.
+            ProposalDropped: a member does not answer, and no earlier answer counts.
         """
         survey = self._surveys.get(kind)
         if survey is None:
@@ -213,11 +223,13 @@ class Peers:
     # ------------------------------------------------------------ stores
 
     async def meet(self, node_id: NodeId, store: str) -> None:
-        """Remember the store of a member that calls for the first time, or for the first time since it was restarted.
+        """Verify and remember the log store of a member that calls for the first time, or first after its restart.
 
         The member is asked at its own address, so no other node can take its name. If its address is unknown, it is
-        trusted. If its store is known, only the store's life is new, and this call does not wait: it must not delay an
-        election. Raises ClusterMismatch, WipedNode, and a NetworkError when the member cannot be asked.
+        trusted. If only the incarnation of a known store is new, this call does not wait for the check, which must not
+        delay an election.
+
+        Raises ClusterMismatch, WipedNode, and a NetworkError when the member cannot be asked.
         """
         if not self.core.is_member(node_id):
             return
@@ -230,7 +242,7 @@ class Peers:
             raise problem
 
     async def _meet(self, node_id: NodeId, store: str) -> OrbitError | None:
-        """Return why the node is not accepted, or None."""
+        """Ask a member who it is, and remember its store. Return the error if the member is not accepted, or None."""
         try:
             if self._asking is not None:
                 said = await self._asking.ask_who(node_id)

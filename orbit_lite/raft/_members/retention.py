@@ -1,8 +1,8 @@
 """Keeps entries on disk for the members that lack them, so that they catch up without a copy of the whole state.
 
-A snapshot ends an entry's stay in memory. It leaves the disk once every member has it, or once the log has outgrown its
-limit. Each voter keeps the entries itself, because any of them may lead when the member is back. Only a leader sees how
-far the others are, so each voter asks them now and then; members of every release answer that.
+A snapshot removes entries from memory. An entry leaves the disk once every member has it, or once the log has outgrown
+its limit. Each voter keeps the entries itself, because any voter may lead when the member is back. Only a leader sees
+how far the others are, so each voter asks them now and then; members of every release answer that question.
 
 The limit grows with the state. So the log outlasts a copy, unless the cluster writes more than its whole state
 meanwhile: no member could keep up with that.
@@ -45,20 +45,25 @@ _READ_AHEAD: Final = 4
 
 
 class LogSpace(NamedTuple):
-    """used: the bytes of the log on disk. room: the bytes that would be free on that disk without it."""
+    """The disk space of the log.
+
+    Attributes:
+        used: the bytes that the log takes on disk.
+        room: the bytes that would be free on that disk without the log.
+    """
 
     used: int
     room: int
 
 
 def limit_of(space: LogSpace, state_bytes: int) -> int:
-    """Return the bytes beyond which the log keeps nothing for other members."""
+    """Return the size in bytes up to which the log may grow in order to keep old entries for lagging members."""
     return min(max(_MIN_LIMIT, state_bytes), int(space.room * _MAX_SHARE))
 
 
 @runtime_checkable
 class KeepingStore(Protocol):
-    """A LogStore that can keep entries which `load` no longer returns."""
+    """A LogStore that can keep entries on disk after a snapshot, although `load` no longer returns them."""
 
     @property
     def _first_index(self) -> int:
@@ -72,14 +77,14 @@ class KeepingStore(Protocol):
         ...
 
     def _read_kept(self, first: int, last: int, max_bytes: int) -> Sequence[LogEntry]:
-        """Return the first two of the entries first..last, and more within max_bytes. Any thread may call this.
+        """Read the entries from `first` to `last` while they fit into `max_bytes`, but at least the first two.
 
-        Raises LookupError if they were dropped; StoreCorrupt.
+        Any thread may call this. Raises LookupError if the entries were dropped, and StoreCorrupt.
         """
         ...
 
     def _drop_kept(self, before: int) -> None:
-        """Drop some of the oldest entries before an index: so few that other writes can wait for it."""
+        """Delete some of the oldest entries before an index. A call deletes few, so other writes wait briefly."""
         ...
 
     def _space(self) -> LogSpace:
@@ -106,7 +111,9 @@ class Retention:
     """Writes the snapshots of one node, and decides when the entries before them leave its disk.
 
     Args:
-        in_store_thread, spawn, wake: as for `Replica`.
+        in_store_thread: runs a function in the store's thread.
+        spawn: starts a task whose failure is the node's failure.
+        wake: makes the driver ask the core for new work.
         state_bytes: returns the size of the large machines' files, as far as it is known. It may block.
     """
 
@@ -150,11 +157,11 @@ class Retention:
 
     @property
     def first_index(self) -> int:
-        """See `KeptEntries`."""
+        """The index of the oldest entry that can still be read from the disk."""
         return max(self.store._first_index, self._readable_from)
 
     def batch(self, follower: NodeId, first: int) -> KeptBatch | None:
-        """See `KeptEntries`."""
+        """Return the entries from `first` on if they were read from the disk. Otherwise start reading; return None."""
         batch = self._batches.get(follower, {}).get(first)
         if batch is None and follower not in self._reading:
             self._reading.add(follower)
@@ -184,7 +191,7 @@ class Retention:
         return self.store._first_index < self.core.log.base_index
 
     def _follow_members(self) -> None:
-        """Know the members for which this node keeps entries: none if it has no vote, and so will not lead."""
+        """Update the members for which this node keeps entries. A node without a vote will not lead, and keeps none."""
         core = self.core
         members = core.configuration.members if core.is_voter else ()
         others = [member.node_id for member in members if member.node_id != core.node_id]
@@ -254,7 +261,10 @@ class Retention:
         self._is_trimming = False
 
     async def _drop_some(self, first_index: int) -> bool:
-        """Drop some entries before first_index that nobody needs, or that exceed the limit. Return whether any were."""
+        """Delete some entries before `first_index` that no member needs, or that exceed the log's size limit.
+
+        Return whether any entry was deleted.
+        """
         store = self.store
         before = store._first_index
         if before >= first_index:
@@ -283,7 +293,10 @@ class Retention:
 
 
 def _batches_of(entries: Sequence[LogEntry], config: RaftConfig) -> dict[int, KeptBatch]:
-    """Cut the entries after the first one into the contents of AppendEntries, by their first index."""
+    """Split entries into batches that each fit one AppendEntries, and return the batches by their first index.
+
+    The first of `entries` is in no batch: it only supplies `prev_log_term`.
+    """
     batches = {}
     start = 1
     while start < len(entries):

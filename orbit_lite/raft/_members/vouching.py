@@ -1,4 +1,4 @@
-"""Members that our configuration does not name yet: known members vouch for them.
+"""Lets a node trust members that its own configuration does not name yet, because known members vouch for them.
 
 A follower that was cut off may have a configuration without the current leader, and a joining node has none at all.
 Both ask the nodes that they know for the members, and trust the answers until they have the configuration itself.
@@ -24,7 +24,10 @@ _MOST = 1000
 
 
 class Vouching:
-    """The vouching of one node. Ask when `begin` returns True, then call `end`, whatever the result."""
+    """Tracks the nodes that other members list as members, and limits how often this node asks for those lists.
+
+    When `begin` returns True, ask the known nodes. Then call `end`, whatever the result.
+    """
 
     __slots__ = ("_cluster_id", "_is_asking", "_next", "_stores", "has_asked")
 
@@ -55,7 +58,12 @@ class Vouching:
         return True
 
     def end(self, answers: Iterable[Introduction], known: Mapping[NodeId, str], founding: str, now: float) -> None:
-        """Trust the members that the answers name. known: stores of members. founding: our cluster's."""
+        """Finish a round of questions, and trust the members that the valid answers list.
+
+        Args:
+            known: the remembered store of each member.
+            founding: the `founding_id` of this node's cluster.
+        """
         self._is_asking = False
         self._next = now + _PAUSE
         self.has_asked = True
@@ -75,7 +83,7 @@ class Vouching:
             self._stores = found
 
     def is_replaced_by(self, members: Iterable[NodeId]) -> None:
-        """Forget these members: our own configuration names them now."""
+        """Forget the vouching for these members, because this node's own configuration names them now."""
         for member in members:
             self._stores.pop(member, None)
 

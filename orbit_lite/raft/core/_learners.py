@@ -39,7 +39,11 @@ def why_behind(raft: RaftState, leadership: Leadership, node_id: NodeId) -> str:
 
 
 def _needed_index(raft: RaftState, leadership: Leadership) -> int:
-    """Return the last entry that a learner must have. It also needs the members, and what earlier leaders committed."""
+    """Return the index up to which a learner must have the log before it may vote.
+
+    The index covers the entries that were committed an election timeout ago, the latest configuration, and everything
+    that earlier leaders committed.
+    """
     since = raft.now - raft.config.election_timeout_min
     committed = next((index for time, index in leadership.recent_commits if time >= since), raft.commit)
     return max(committed, raft.log.configuration_index, leadership.first_index)

@@ -19,7 +19,10 @@ _LONG_PATIENCE = 5
 
 
 def note_movement(raft: RaftState, leadership: Leadership) -> None:
-    """Note which followers lack nothing, and whose bytes move. Call this with each heartbeat."""
+    """Reset the stall timer of each follower that is up to date, or is still receiving bytes.
+
+    Call this with each heartbeat.
+    """
     for progress in leadership.progress.values():
         if progress.match_index >= leadership.released:
             progress.taken_at = raft.now
@@ -28,7 +31,7 @@ def note_movement(raft: RaftState, leadership: Leadership) -> None:
 
 
 def stall_seconds(raft: RaftState, leadership: Leadership, progress: Progress) -> float:
-    """Return how long a stalled follower has taken nothing; 0 if it is not stalled."""
+    """Return the seconds for which a stalled follower has accepted no entries, or 0 if it is not stalled."""
     is_heard = raft.now - progress.last_contact < raft.config.election_timeout_max
     if is_heard and progress.last_contact >= _overdue_at(raft, leadership, progress):
         return raft.now - progress.taken_at
@@ -36,9 +39,10 @@ def stall_seconds(raft: RaftState, leadership: Leadership, progress: Progress) -
 
 
 def find_successor(raft: RaftState, leadership: Leadership) -> Progress | None:
-    """Return the voter that should lead instead, if entries reach no majority although voters answer.
+    """Return the voter that should take over from a leader whose heartbeats reach a majority, but whose entries do not.
 
-    That is a stalled voter, because a voter that is reached may be behind the same broken link.
+    The successor is a stalled voter, because a voter that gets the entries may be behind the same broken link as the
+    leader. Return None if entries reach a majority, or no voter is stalled.
     """
     voters, own_vote = leadership.voters, leadership.counts_itself
     reached = own_vote + sum(raft.now < _overdue_at(raft, leadership, progress) for progress in voters)
@@ -49,7 +53,7 @@ def find_successor(raft: RaftState, leadership: Leadership) -> Progress | None:
 
 
 def _overdue_at(raft: RaftState, leadership: Leadership, progress: Progress) -> float:
-    """Return the time by which a follower should have taken something."""
+    """Return the time after which a follower that has accepted no further entries counts as stalled."""
     is_unseen = raft.moved_at is None or progress.is_writing or progress.state is ProgressState.SNAPSHOT
     patience = raft.config.election_timeout_max * (_LONG_PATIENCE if is_unseen else 1)
     return max(progress.taken_at, leadership.grace) + patience

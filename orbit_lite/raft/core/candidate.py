@@ -11,7 +11,10 @@ __all__ = ["campaign", "elect", "pre_vote_answered", "vote_answered"]
 
 
 def campaign(raft: RaftState) -> None:
-    """Campaign, because no leader was heard for an election timeout."""
+    """Start a pre-vote or an election, because no leader was heard for an election timeout.
+
+    A node that may not campaign waits for another timeout.
+    """
     if not may_campaign(raft):
         raft.become_follower(raft.term, None)
         raft.wait_for_leader()
@@ -27,13 +30,17 @@ def campaign(raft: RaftState) -> None:
 
 
 def may_campaign(raft: RaftState) -> bool:
-    """Return whether this node is a voter whose disk can store its own vote; learners and removed nodes wait."""
+    """Return whether this node may start an election: it is a voter, and its disk can store its vote now."""
     can_vote = raft.is_voter and raft.duties.install is None and not raft.is_disk_stuck()
     return can_vote and raft.may_follow_into(raft.term + 1)
 
 
 def elect(raft: RaftState, *, transfer: bool = False) -> None:
-    """Ask for votes in a new term. transfer: the leader asked for it, and the voters are told so (thesis 4.2.3)."""
+    """Become a candidate in a new term, and ask the voters for their votes.
+
+    Args:
+        transfer: the leader has asked for this election. The requests tell the voters so (thesis 4.2.3).
+    """
     raft.become_candidate(transfer=transfer)
     if _is_won(raft):
         leader.lead(raft)
@@ -52,7 +59,7 @@ def _is_won(raft: RaftState) -> bool:
 
 
 def pre_vote_answered(raft: RaftState, sent: Outgoing, response: PreVoteResponse) -> None:
-    """Count a voter that would vote for us in the next term."""
+    """Count a granted pre-vote, and start the real election once a majority has granted it."""
     if raft.role is Role.PRE_CANDIDATE and response.vote_granted and sent.request.term == raft.term + 1:
         raft.supporters.add(sent.to)
         if _is_won(raft):
@@ -60,7 +67,7 @@ def pre_vote_answered(raft: RaftState, sent: Outgoing, response: PreVoteResponse
 
 
 def vote_answered(raft: RaftState, sent: Outgoing, response: VoteResponse) -> None:
-    """Count a vote; each voter counts once, however often it answers."""
+    """Count a granted vote, and become the leader once there is a majority. Repeated answers of a voter count once."""
     if raft.role is Role.CANDIDATE and response.vote_granted and sent.request.term == response.term == raft.term:
         raft.supporters.add(sent.to)
         if _is_won(raft):

@@ -88,7 +88,7 @@ def configuration_of(entry: LogEntry) -> Configuration | None:
 
 
 def founding_id(cluster_id: str, founders: Collection[NodeId], store_id: str) -> str:
-    """Return the id of a founding. Clusters with different ids are different, whatever their names.
+    """Return the id that distinguishes a new cluster from other clusters, even from those with the same name.
 
     Founders that agree on the same list get the same id. A node that founds a cluster alone uses the random id of its
     store, so two clusters stay apart even if their first nodes have the same name.
@@ -100,9 +100,9 @@ def founding_id(cluster_id: str, founders: Collection[NodeId], store_id: str) ->
 
 
 def bootstrap_state(configuration: Configuration) -> Stored:
-    """Return the initial store of every founding node: the same first entry, committed.
+    """Return the initial contents of a founding node's store: one committed entry with the first configuration.
 
-    configuration: the same on all of them. A node that joins later starts with an empty store instead.
+    All founders must pass the same configuration. A node that joins later starts with an empty store instead.
     """
     entry = LogEntry(1, 1, configuration_command(configuration))
     return Stored(HardState(term=1, commit=1), entries=(entry,))

@@ -1,7 +1,8 @@
-"""What the core wants done, and what must be durable first (Raft, figure 2; thesis 10.2.1).
+"""Keeps the core's outgoing messages back until the state that they promise is durable (Raft, figure 2; thesis 10.2.1).
 
-Writes are numbered: the n-th `Ready` with something to persist is write n, and there is one write at a time. Every
-answer waits for the write that holds what it promises. Requests promise only the term and the vote in it.
+Writes are numbered: the n-th `Ready` with something to persist is write n, and there is one write at a time. An answer
+waits for the write that contains what the answer promises. A request waits only for the *ballot*: the current term and
+the vote in that term.
 """
 
 from __future__ import annotations
@@ -24,7 +25,10 @@ __all__ = ["Duties"]
 
 @dataclass(slots=True, eq=False)
 class Duties:
-    """The duties collected between two calls of `RaftCore.ready`."""
+    """The pending output of the core: data to store, messages to send and reads to answer.
+
+    It is collected between two calls of `RaftCore.ready`.
+    """
 
     stored: HardState  # the hard state that was handed out last
     writes: int = 0  # number of the write that was handed out last
@@ -59,13 +63,13 @@ class Duties:
         self.must_write_ballot, self.is_ballot_durable = True, False
 
     def answer(self, answer: Answer, write: int = 0) -> None:
-        """Give the answer once the term, the vote and that write are durable."""
+        """Queue an answer. It is sent once the term, the vote and the write with the number `write` are durable."""
         self.answers.append((max(write, self._ballot_write), answer))
 
     def withdraw(self, term: int) -> None:
-        """Refuse earlier leaders' log requests, in the new term, unless they are durable already.
+        """Turn the queued acknowledgements of entries and snapshot chunks into refusals, because a new term has begun.
 
-        A later leader may overwrite those entries before they are durable.
+        The new leader may overwrite those entries before they are durable. Acknowledgements of durable data stay.
         """
         for at, (write, answer) in enumerate(self.answers):
             response = answer.response
@@ -81,7 +85,7 @@ class Duties:
         return any(write <= self.written for write, _ in self.answers)
 
     def take_answers(self, durable: int) -> tuple[Answer, ...]:
-        """Remove and return the answers that wait for no later write than this one."""
+        """Remove and return the answers that may be sent once the write with the number `durable` is on disk."""
         waiting, self.answers, taken = self.answers, [], []
         for write, answer in waiting:
             if write <= durable:

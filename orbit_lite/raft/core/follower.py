@@ -101,7 +101,10 @@ def _hears_leader(raft: RaftState) -> bool:
 
 
 def _follow(raft: RaftState, term: int, node_id: NodeId) -> bool:
-    """Follow the leader that sent a request, if it leads the current term. Return whether it does."""
+    """Accept the sender of a request as the leader, and restart the election timer.
+
+    Return False, and do not follow, if the sender cannot be the leader of the current term.
+    """
     raft.heed_term(term, node_id)
     if term != raft.term:
         return False
@@ -135,7 +138,7 @@ def append_entries(raft: RaftState, request: AppendEntriesRequest, token: object
 
 
 def _is_sane(raft: RaftState, request: AppendEntriesRequest) -> bool:
-    """Return whether a leader can have sent this: no gaps, rising terms, only our cluster's configurations."""
+    """Return whether an AppendEntries is well formed: no gaps, no falling terms, no other cluster's configuration."""
     index, term = request.prev_log_index, request.prev_log_term
     for entry in request.entries:
         index += 1
@@ -190,11 +193,10 @@ def _report_contradiction(raft: RaftState, request: AppendEntriesRequest, index:
 
 
 def _hint(raft: RaftState, request: AppendEntriesRequest) -> int:
-    """Return the largest index up to prev_log_index where the logs may agree, so that each conflicting term costs one
-    request (§5.3).
+    """Return the largest index up to prev_log_index at which this log may agree with the leader's (§5.3).
 
-    The hint prev_log_index itself means that our entry there has an older term: the leader then skips all its entries
-    of prev_log_term.
+    With this hint in a refusal, the leader needs only one request for each conflicting term. A hint of prev_log_index
+    itself means that our entry there has an older term. The leader then skips all its entries of prev_log_term.
     """
     if raft.duties.install is not None:
         return min(raft.commit, request.prev_log_index)
@@ -262,7 +264,12 @@ def _take_chunk(raft: RaftState, request: InstallSnapshotRequest, token: object)
 
 
 def snapshot_written(raft: RaftState, meta: SnapshotMeta, *, is_intact: bool) -> None:
-    """Continue after the store has replaced the log with the snapshot, or has found it damaged and deleted it."""
+    """Finish the installation of a leader's snapshot, and answer the requests that waited for it.
+
+    Args:
+        is_intact: True if the store has replaced the log with the snapshot. False if the store found the snapshot
+            damaged, and deleted it.
+    """
     incoming, raft.incoming = raft.incoming, None
     if is_intact:
         raft.log.restart(meta)  # its configuration is now in force, whatever the log said (§7)
@@ -285,7 +292,7 @@ def timeout_now(raft: RaftState, request: TimeoutNowRequest, token: object) -> N
 
 
 def read_index(raft: RaftState, request: ReadIndexRequest, token: object) -> None:
-    """Answer a ReadIndex (thesis 6.4): a follower wants to serve a read."""
+    """Answer a follower that asks up to which index its linearizable read must wait (ReadIndex, thesis 6.4)."""
     raft.heed_term(request.term, request.follower_id)
     if raft.role is Role.LEADER:
         leader.expect_read(raft, request.follower_id)

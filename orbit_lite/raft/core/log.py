@@ -3,8 +3,9 @@
 Entries are contiguous. After a compaction the log keeps the term of the last dropped entry (`base`), because the
 consistency check needs it. Terms never decrease along a log, so they are searched by bisection.
 
-Three marks: `last_index` is the end of the log, `handed` the end of what was handed out to be written, and `durable`
-the end of what is on disk. The log finds configurations in its entries; a truncation restores the older one.
+The log tracks three indices: `last_index` is its last entry, `handed` the last entry that was handed to the store, and
+`durable` the last entry on disk. It also tracks the configurations in its entries: a truncation that removes a
+configuration puts the previous one back in force.
 """
 
 from __future__ import annotations
@@ -52,7 +53,10 @@ def _node_bytes(node_id: NodeId) -> int:
 
 
 class RaftLog:
-    """The log of one node; see the module's docstring. An index is valid from base_index to last_index."""
+    """The entries of one node's Raft log that are in memory.
+
+    An index is *valid* from `base_index`, the last entry that was compacted, to `last_index`.
+    """
 
     __slots__ = (
         "_configurations",
@@ -133,18 +137,18 @@ class RaftLog:
         return tuple(self._entries[first - self.base_index - 1 : last - self.base_index])
 
     def batch(self, first: int, *, max_bytes: int, max_entries: int) -> tuple[LogEntry, ...]:
-        """Return the entries from `first` on that fit into one AppendEntries, at least one if there is one."""
+        """Return the entries from `first` on that fit into one AppendEntries. A single entry may exceed `max_bytes`."""
         start, sizes = first - self.base_index - 1, self._sizes
         end = min(bisect_right(sizes, sizes[start] + max_bytes, start) - 1, start + max_entries)
         return tuple(self._entries[start : max(end, start + 1)])
 
     def wire_bytes(self, after: int, last: int) -> int:
-        """Return the wire bytes of the entries in memory between two indices, the last one included."""
+        """Return the size on the wire of the entries in memory with `after` < index <= `last`."""
         base, sizes = self.base_index, self._sizes
         return sizes[last - base if last > base else 0] - sizes[after - base if after > base else 0]
 
     def wire_bytes_behind(self, index: int) -> int:
-        """Return the wire bytes of the entries after a valid index."""
+        """Return the size on the wire of all entries after `index`."""
         return self.wire_bytes(index, self.last_index)
 
     def first_within(self, max_bytes: int, last: int) -> int:
@@ -159,7 +163,7 @@ class RaftLog:
     # ------------------------------------------------------------ configurations
 
     def _note_configuration(self) -> None:
-        """Note the latest configuration in the log, committed or not; without members when none is known yet."""
+        """Set `configuration` to the latest one in the log, committed or not, or to an empty one if there is none."""
         self.configuration_index, self.configuration = (self._configurations or [(0, _UNKNOWN)])[-1]
 
     def configuration_at(self, index: int) -> Configuration:

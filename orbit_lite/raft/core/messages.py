@@ -60,10 +60,11 @@ class Role(enum.Enum):
 
 @dataclass(frozen=True, slots=True, order=True)
 class Member:
-    """One node of a configuration.
+    """One node in a cluster's configuration.
 
-    address: endpoint URL; empty when the transport knows it. voter: False for a learner, which receives the log but
-    does not vote (thesis 4.2.1).
+    Attributes:
+        address: the node's endpoint URL. Empty if the transport knows the address already.
+        voter: False for a learner, which receives the log but does not vote (thesis 4.2.1).
     """
 
     node_id: NodeId
@@ -75,7 +76,8 @@ class Member:
 class Configuration:
     """The members of a cluster. Each change adds, removes, promotes, demotes or moves one node (thesis 4.1).
 
-    founding: the cluster's `founding_id`, which never changes. Empty in clusters that older versions founded.
+    Attributes:
+        founding: the cluster's `founding_id`, which never changes. Empty in clusters that older versions founded.
     """
 
     cluster_id: str
@@ -102,9 +104,11 @@ class Configuration:
 
 @dataclass(frozen=True, slots=True)
 class HardState:
-    """What a node must never forget (Raft, figure 2: persistent state).
+    """The term and vote, which a node must keep across restarts (Raft, figure 2: persistent state).
 
-    commit: a hint, so that a restarted node need not wait for a leader; it never decreases and may be behind.
+    Attributes:
+        commit: a saved commit index, so that a restarted node need not wait for a leader. It never decreases, and may
+            be behind the real commit index.
     """
 
     term: int = 0
@@ -114,10 +118,14 @@ class HardState:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotMeta:
-    """What a snapshot covers: all entries up to index (Raft §7).
+    """The description of a snapshot (Raft §7).
 
-    configuration: the one in force at index. size: bytes, at least 1. checksum: their blake2b hash (32 bytes) in
-    hexadecimal.
+    Attributes:
+        index: the last log entry that the snapshot covers.
+        term: the term of that entry.
+        configuration: the configuration in force at `index`.
+        size: the snapshot's length in bytes, at least 1.
+        checksum: the blake2b hash (32 bytes) of the snapshot, in hexadecimal.
     """
 
     index: int
@@ -138,11 +146,12 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """What a store holds when it is opened.
+    """The contents of a log store when it is opened.
 
-    entries: the log, contiguous. It may begin at or before snapshot.index, because some entries that the snapshot
-    covers are kept for followers that are a little behind. incoming: the snapshot that was being received, and how many
-    of its bytes are there.
+    Attributes:
+        entries: the log, without gaps. It may begin at or before `snapshot.index`, because some entries that the
+            snapshot covers are kept for followers that are a little behind.
+        incoming: a snapshot that was only partly received, and the number of its bytes that are stored.
     """
 
     hard_state: HardState = HardState()
@@ -166,7 +175,11 @@ class PreVoteRequest:
 
 @dataclass(frozen=True, slots=True)
 class PreVoteResponse:
-    """term: the request's if the vote is granted, otherwise the voter's."""
+    """A voter's answer to a `PreVoteRequest`.
+
+    Attributes:
+        term: the request's term if the vote is granted, otherwise the voter's current term.
+    """
 
     term: int
     vote_granted: bool
@@ -187,7 +200,11 @@ class InstallSnapshotRequest:
 
 @dataclass(frozen=True, slots=True)
 class InstallSnapshotResponse:
-    """next_offset: how many bytes of this snapshot the follower has durably; meta.size once it is installed."""
+    """A follower's answer to one chunk of a snapshot.
+
+    Attributes:
+        next_offset: how many bytes of the snapshot the follower has on disk; `meta.size` once it is installed.
+    """
 
     term: int
     follower_id: NodeId
@@ -218,7 +235,12 @@ class ReadIndexRequest:
 
 @dataclass(frozen=True, slots=True)
 class ReadIndexResponse:
-    """index: None when the node is not the leader, or no longer. leader: the node that it considers the leader."""
+    """The answer to a `ReadIndexRequest`.
+
+    Attributes:
+        index: the entry that must be applied before the read. None if the answering node does not lead.
+        leader: the node that the answering node considers the leader.
+    """
 
     term: int
     index: int | None
@@ -244,12 +266,13 @@ Response: TypeAlias = (
 
 @dataclass(slots=True, unsafe_hash=True)
 class Outgoing:
-    """A request to send to a node.
+    """A request that the core wants sent to another node.
 
-    round: the leader's heartbeat round when the request was made. It is not sent. An answer proves that the receiver
-    still followed this leader after the round began (thesis 6.4).
-    transfer: the leader asked for this VoteRequest with TimeoutNow, so voters may grant it although they hear the
-    leader (thesis 4.2.3). It travels beside the request.
+    Attributes:
+        round: the leader's heartbeat round when the request was made. It is not sent. An answer proves that the
+            receiver still followed this leader after the round began (thesis 6.4).
+        transfer: the leader asked for this VoteRequest with TimeoutNow, so voters may grant it although they hear the
+            leader (thesis 4.2.3). The transport sends this flag beside the request.
     """
 
     to: NodeId
@@ -262,7 +285,11 @@ class Outgoing:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Answer:
-    """The response to a request from a peer. token: the one that came with the request."""
+    """The core's response to a peer's request.
+
+    Attributes:
+        token: the object that was passed to `RaftCore.receive` with the request.
+    """
 
     token: object
     response: Response
@@ -270,9 +297,11 @@ class Answer:
 
 @dataclass(frozen=True, slots=True)
 class ReadState:
-    """Permission to answer a read as soon as everything up to index is applied.
+    """Permission to answer a linearizable read as soon as all entries up to `index` are applied.
 
-    index: None when this node lost the leadership before it could be sure: ask again.
+    Attributes:
+        token: the object that was passed to `RaftCore.read`.
+        index: None if this node lost the leadership before it could confirm the read. The caller must ask again.
     """
 
     token: object

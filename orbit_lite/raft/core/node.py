@@ -76,11 +76,21 @@ _MAX_TRAILING_BYTES = 8 << 20
 
 
 class RaftCore(RaftState):
-    """One node of a cluster.
+    """The Raft algorithm for one node, without I/O: a driver feeds it messages and time, and carries out each `Ready`.
 
-    Read-only for others: node_id, config, role, term, vote, leader, commit, applied (handed out as committed),
-    last_index, first_index (of the log in memory), configuration (the latest in the log), snapshot, and next_deadline:
-    when to call `handle_timer` next, in the time of `now`.
+    Other code may read the attributes, but must not change them. Besides those below, they are `node_id`, `config`,
+    `role`, `term`, `vote`, `leader`, `commit`, `last_index` and `snapshot`.
+
+    Args:
+        stored: the contents of the node's store.
+        now: the time in seconds from any origin. It must never go back.
+        random: returns a random number from [0, 1).
+
+    Attributes:
+        applied: the last entry that a `Ready` has handed out as committed.
+        first_index: the first entry of the log in memory.
+        configuration: the latest configuration in the log.
+        next_deadline: when to call `handle_timer` next, on the clock of `now`.
     """
 
     __slots__ = ()
@@ -88,9 +98,9 @@ class RaftCore(RaftState):
     def __init__(
         self, node_id: NodeId, config: RaftConfig, stored: Stored, *, now: float, random: Callable[[], float]
     ) -> None:
-        """Start from what the store holds; the first Ready sets the state machine to its snapshot, if there is one.
+        """Start from the store's contents. The first Ready sets the state machine to the stored snapshot, if any.
 
-        now: seconds from any origin, never going back. random: draws from [0, 1). Raises StoreCorrupt.
+        Raises StoreCorrupt.
         """
         super().__init__(node_id, config, stored, now=now, random=random)
 
@@ -159,7 +169,10 @@ class RaftCore(RaftState):
     # ------------------------------------------------------------ inputs
 
     def _set_clock(self, now: float) -> None:
-        """Set the time. After a jump, this process was suspended, and the silence of others proves nothing."""
+        """Set the core's time, and restart the timeouts if a deadline is long past.
+
+        Such a jump means that this process was suspended, so the silence of the other nodes proves nothing.
+        """
         self.now = now
         if now - self.next_deadline > self.config.election_timeout_min:
             if self.role is Role.LEADER:
@@ -168,7 +181,7 @@ class RaftCore(RaftState):
                 self.wait_for_leader()
 
     def handle_timer(self, now: float) -> None:
-        """Act on next_deadline; earlier calls have no effect."""
+        """Send heartbeats or start an election if `next_deadline` has passed. An earlier call has no effect."""
         self._set_clock(now)
         if now < self.next_deadline:
             return
@@ -180,10 +193,11 @@ class RaftCore(RaftState):
             self.next_deadline = now + self.config.heartbeat_interval  # our disk is slow, not the others: check again
 
     def receive(self, request: Request, *, token: object, now: float, transfer: bool = False) -> None:
-        """Handle a peer's request. A Ready returns its answer with the token, now or later, exactly once.
+        """Handle a peer's request. A Ready returns the answer, now or later, exactly once.
 
-        transfer: the flag that came with a VoteRequest, see `Outgoing`. With the token NOTICE, an AppendEntries gets
-        no answer.
+        Args:
+            token: any object; it comes back with the answer. An AppendEntries with the token NOTICE gets no answer.
+            transfer: the VoteRequest is part of a leadership transfer; see `Outgoing`.
         """
         self._set_clock(now)
         match request:
@@ -224,16 +238,22 @@ class RaftCore(RaftState):
             leader.responded(self, sent, response)
 
     def unreachable(self, sent: Outgoing, now: float, *, unimplemented: bool = False) -> None:
-        """Note that a request failed or its answer is overdue. unimplemented: the peer does not know this RPC.
+        """Note that a request failed, or that its answer is overdue.
 
-        Candidates ask again after an election timeout; a peer without pre-vote does not count.
+        A candidate asks again after an election timeout. A peer that lacks the pre-vote RPC grants no pre-vote.
+
+        Args:
+            unimplemented: the peer does not know this RPC. The core treats that like any other failure.
         """
         self._set_clock(now)
         if sent.request.term == self.term:
             leader.unreachable(self, sent)
 
     def hesitate(self, now: float, *, is_reluctant: bool) -> None:
-        """Set whether this node lets others lead, because it cannot apply entries. A current leader stays."""
+        """Set whether this node avoids becoming the leader, as it should while it cannot apply entries.
+
+        A reluctant node campaigns late, and refuses a leadership transfer. If it leads already, it stays the leader.
+        """
         self._set_clock(now)
         self.is_reluctant = is_reluctant
         if self.role is Role.FOLLOWER:
@@ -242,10 +262,19 @@ class RaftCore(RaftState):
     def propose(
         self, commands: Sequence[RaftCommand], now: float, *, timestamp_ms: int = 0, sender: NodeId | None = None
     ) -> tuple[int, int]:
-        """Append commands to the log. Return (term, first index); an entry committed at that index decides their fate.
+        """Append commands to the leader's log. After an error, nothing is appended.
 
-        sender: the follower that has forwarded them.
-        Raises NotLeader, ProposalDropped, or ParseError for a command that is too large; nothing is appended then.
+        Args:
+            sender: the follower that has forwarded the commands, if any.
+
+        Returns:
+            The term, and the index of the first command. A command takes effect if the entry that is committed at its
+            index has this term.
+
+        Raises:
+            NotLeader: this node does not lead, or is handing over the leadership.
+            ProposalDropped: the log has too much uncommitted data.
+            ParseError: a command is too large.
         """
         self._set_clock(now)
         return leader.propose(self, commands, timestamp_ms, sender)
@@ -261,7 +290,10 @@ class RaftCore(RaftState):
         return leader.change(self, node_id, member, timestamp_ms)
 
     def _expect_read(self, follower: NodeId) -> None:
-        """Note that somebody on a follower waits for all that is committed. Raises NotLeader."""
+        """Note that a caller on a follower waits for all committed entries, so they must not be delayed.
+
+        Raises NotLeader.
+        """
         leader.expect_read(self, follower)
 
     def read(self, token: object, now: float) -> None:
@@ -303,7 +335,10 @@ class RaftCore(RaftState):
         return self.log.last_index if self.leadership is None else self.leadership.released
 
     def ready(self) -> Ready:
-        """Return all that can be done now, except committed entries beyond a limit. There is one write at a time."""
+        """Return the work that the driver can do now: data to store, messages to send and entries to apply.
+
+        A Ready has a limited number of committed entries, and nothing to store while an earlier write is under way.
+        """
         leader.begin_rounds_and_replicate(self)
         duties, log, ready = self.duties, self.log, Ready()
         if duties.outgoing and duties.is_ballot_durable:
@@ -322,12 +357,18 @@ class RaftCore(RaftState):
         return ready
 
     def _take_back(self, applied: int) -> None:
-        """Hand out the committed entries after an index again, unless a leader's snapshot has replaced them."""
+        """Rewind `applied`, so that the next Ready repeats the committed entries that the driver has not applied yet.
+
+        This has no effect if a leader's snapshot has replaced those entries.
+        """
         if applied >= self.log.base_index:
             self.applied = applied
 
     def _begin_write(self, ready: Ready) -> None:
-        """Hand out what must be stored (figure 2). A new commit index goes along, but is not worth a write alone."""
+        """Put the data that must be stored into the Ready (figure 2).
+
+        A new commit index is stored along with other data, but never causes a write by itself.
+        """
         duties, log = self.duties, self.log
         if duties.must_write_ballot or self.commit != duties.stored.commit:
             ready.hard_state = duties.stored = HardState(self.term, self.vote, self.commit)
@@ -341,7 +382,8 @@ class RaftCore(RaftState):
     def persisted(self, ready: Ready, now: float, *, snapshot_intact: bool = True) -> None:
         """Note that everything in the Ready is durable. A Ready with nothing to persist is accepted, too.
 
-        snapshot_intact: what LogStore.save returned for `ready.install`.
+        Args:
+            snapshot_intact: the result of `LogStore.save`: False if the snapshot in `ready.install` was damaged.
         """
         self._set_clock(now)
         if not ready.must_persist:
@@ -362,7 +404,10 @@ class RaftCore(RaftState):
     # ------------------------------------------------------------ snapshots of this node's state
 
     def is_snapshot_due(self, since: int, index: int) -> bool:
-        """Return whether to take a snapshot at `index` after one at `since`: not while a follower receives that."""
+        """Return whether to take a snapshot at `index`, given that the previous snapshot was taken at `since`.
+
+        No snapshot is due while a follower is receiving the previous one.
+        """
         config, size = self.config, self.log.wire_bytes(since, index)
         is_due = index - since >= config.snapshot_entries or size >= config.snapshot_bytes
         if size >= _EARLY_BYTES and not is_due:  # the log takes memory, so a small state is saved sooner

@@ -15,9 +15,12 @@ def is_majority(voters: Collection[object], ayes: Collection[object]) -> bool:
 
 
 def reached_by_majority(numbers: list[int]) -> int:
-    """Return the largest number that more than half have reached. numbers: one per voter, at least one, in any order.
+    """Return the largest number that more than half of the voters have reached.
 
-    With match indices this is the index up to which a majority holds the leader's log.
+    For match indices, this is the index up to which a majority has the leader's log.
+
+    Args:
+        numbers: one number for each voter, at least one, in any order. The list is sorted in place.
     """
     numbers.sort()
     return numbers[(len(numbers) - 1) // 2]

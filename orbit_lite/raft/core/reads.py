@@ -21,7 +21,13 @@ _REMEMBERED_ROUNDS = 1024
 
 
 class Rounds:
-    """The heartbeat rounds of one leadership. began: when the latest confirmed round began, in seconds."""
+    """Numbers a leader's rounds of heartbeats, and tracks the latest round that a majority has answered.
+
+    Attributes:
+        current: the number of the latest round.
+        confirmed: the number of the latest round that a majority has answered.
+        began: when the confirmed round began, in seconds.
+    """
 
     __slots__ = ("_unconfirmed", "began", "confirmed", "current")
 
@@ -45,7 +51,13 @@ class Rounds:
 
 @dataclass(frozen=True, slots=True)
 class PendingRead:
-    """index: what must be applied first. round: what must be confirmed first. is_remote: a follower asked for it."""
+    """A linearizable read that waits until a majority confirms the leader.
+
+    Attributes:
+        is_remote: a follower has asked for the read.
+        index: the entry that must be applied before the read.
+        round: the heartbeat round that a majority must answer first.
+    """
 
     token: object
     is_remote: bool

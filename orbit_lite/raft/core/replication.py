@@ -43,7 +43,10 @@ def farewell(raft: RaftState, progress: Progress) -> None:
 
 
 def replicate(raft: RaftState, progress: Progress, released: int) -> None:
-    """Send the entries up to `released` that the follower lacks, up to its window."""
+    """Send a follower the entries up to `released` that it lacks, within the limits on requests in flight.
+
+    If the log no longer has those entries, send the snapshot.
+    """
     log, config = raft.log, raft.config
     while (first := progress.next_index) <= released:
         if not progress.may_send(max_appends=config.max_inflight_appends, max_bytes=config.max_inflight_bytes):
@@ -100,7 +103,7 @@ def _send_chunk(raft: RaftState, progress: Progress) -> None:
 def appended(
     raft: RaftState, progress: Progress, request: AppendEntriesRequest, response: AppendEntriesResponse
 ) -> bool:
-    """Handle an answer of the current term. Return whether the follower holds more of our log than we knew."""
+    """Handle the answer to an AppendEntries of the current term. Return whether the follower's match index grew."""
     log = raft.log
     prev_log_index = request.prev_log_index
     if not response.success:
@@ -132,7 +135,7 @@ def appended(
 def installed(
     raft: RaftState, progress: Progress, request: InstallSnapshotRequest, response: InstallSnapshotResponse
 ) -> bool:
-    """Handle the answer to a chunk, in the current term. Return whether the follower now holds more of our log."""
+    """Handle the answer to a snapshot chunk of the current term. Return whether the follower's match index grew."""
     snapshot = progress.snapshot
     if snapshot is None or request.meta != snapshot:
         return False

@@ -34,15 +34,19 @@ class FollowerStatus:
 
 
 def describe_stall(node_id: NodeId, seconds: float) -> str:
-    """Return the sentence that names a stalled member."""
+    """Return the message for operators about a member that answers heartbeats, but accepts no entries."""
     return f"{node_id} answers heartbeats, but has taken no entries for {seconds:.0f} s"
 
 
 @dataclass(frozen=True, slots=True)
 class RaftStatus:
-    """A node at one moment. followers: empty unless it leads. transfer: the node that it hands over to.
+    """The state of one Raft node at one moment, for operators.
 
-    fault: the last time that a peer broke a safety rule; None when all is well.
+    Attributes:
+        durable: the last log entry that is on disk.
+        transfer: the node to which this leader is handing over the leadership, if any.
+        followers: the progress of the other members. Empty unless this node leads.
+        fault: a description of the latest safety rule that a peer broke; None if all is well.
     """
 
     node_id: NodeId
