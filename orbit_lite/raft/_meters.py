@@ -1,4 +1,4 @@
-"""The progress of the copies that a node sends and receives, for its log, its metrics and `status`."""
+"""Tracks the progress of the snapshots and states that a node sends and receives, for its log, metrics and `status`."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Meter:
 
     @property
     def silence(self) -> float:
-        """Seconds since the last bytes."""
+        """The seconds since the transfer last made progress."""
         return self._now() - self._moved
 
     @property
@@ -94,7 +94,7 @@ class Meter:
 
 
 class Meters:
-    """The transfers of one node that are under way. Use it in the event loop."""
+    """The progress meters of all transfers that are under way on one node. Use them only in the event loop."""
 
     def __init__(self, node_id: NodeId) -> None:
         self._node_id = node_id
@@ -134,7 +134,7 @@ class Meters:
             self._meters.pop(self._chunked.pop(key)).end()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the bytes of each transfer, and its size if that is known."""
+        """Yield the metrics of each transfer: the bytes so far, and the total size if that is known."""
         self._drop_silent()
         for number, meter in self._meters.items():
             labels = {"transfer": str(number), "direction": meter.direction, "subject": meter.subject}

@@ -23,7 +23,7 @@ _MAX_WAITING: Final = 4
 
 
 async def unless_stalled(pieces: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
-    """Yield the pieces. If the caller stops taking them, close them, and raise TimeoutError when it comes back."""
+    """Yield from `pieces`, but close it if the caller pauses for `_MAX_STALL`. The next read raises TimeoutError."""
     loop = asyncio.get_running_loop()
     closing: list[asyncio.Task[None]] = []
 

@@ -71,7 +71,7 @@ class RaftConsensus:
         cluster_id: str = "default",
         join: bool = False,
     ) -> None:
-        """Raise ConfigurationError for arguments that contradict each other."""
+        """Create the node, without starting it. Raises ConfigurationError for arguments that contradict each other."""
         if store is None:
             raise ConfigurationError(
                 "store=None: say SqliteLogStore.open(path), or MemoryLogStore() to lose everything with the process"
@@ -101,11 +101,14 @@ class RaftConsensus:
         #: Returns the size of the large machines' files; see `Retention`. Set it before `start`.
         self._state_bytes: Callable[[], int] = lambda: 0
 
-    # ------------------------------------------------------------ life
+    # ------------------------------------------------------------ start and stop
 
     @old_calls.start
     async def start(self, transport: RaftTransport) -> None:
-        """Open the log and take part. Raises StoreCorrupt, ClusterMismatch; ConfigurationError for a second start."""
+        """Load the log from the store, and begin to take part in consensus over this transport.
+
+        Raises StoreCorrupt, ClusterMismatch, and ConfigurationError for a second start.
+        """
         if self._thread is not None:
             raise ConfigurationError(f"consensus of {self.node_id} starts once, make a new one")
         if isinstance(transport, BoundTransport):
@@ -164,12 +167,12 @@ class RaftConsensus:
             await self._thread.close()
 
     def fail(self, error: BaseException) -> None:
-        """Leave consensus because of an error; `failure` returns it."""
+        """Stop taking part in consensus because of an error, which `failure` returns from then on."""
         self._begun.fail(error)
 
     @property
     def _begun(self) -> Driver:
-        """The driver. Raises ConfigurationError before `start`."""
+        """The node's driver, even after it has stopped. Raises ConfigurationError before `start`."""
         if self._driver is None:
             raise ConfigurationError(f"consensus of {self.node_id} was not started")
         return self._driver
@@ -203,12 +206,12 @@ class RaftConsensus:
 
     @property
     def failure(self) -> OrbitError | None:
-        """Why the node has left consensus; None while it takes part."""
+        """The error that made the node leave consensus, or None if it has not failed."""
         return None if self._driver is None else self._driver.failure
 
     @property
     def is_running(self) -> bool:
-        """Whether the node takes part."""
+        """Whether the node takes part in consensus: it has started, and has neither stopped nor failed."""
         return self._driver is not None and self._driver.is_running
 
     @property
@@ -300,7 +303,10 @@ class RaftConsensus:
             await LeaderWork(work, driver.core, driver.changes, driver.replica.until, lambda: driver.is_running).run()
 
     def tell(self, note: Callable[[str], None]) -> None:
-        """Pass `note` a description of each change of role, leader, term or members, at once. It must not block."""
+        """Register a function that gets a line of text for each change of role, leader, term or members.
+
+        The function is called at once, and must not block. It replaces an earlier function.
+        """
         self._observers.note = note
 
     # ------------------------------------------------------------ proposals and reads
@@ -421,7 +427,7 @@ class RaftConsensus:
         await Operations(self._running()).promote(node_id, _deadline(timeout))
 
     async def move_node(self, node_id: NodeId, address: str, *, timeout: Duration = 60.0) -> None:
-        """Tell all members the new address of one of them, on the leader. Raises NotLeader, ChangeRefused."""
+        """On the leader, change a member's address for the whole cluster. Raises NotLeader, ChangeRefused."""
         timeout = seconds_of(timeout, "timeout")
         await Operations(self._running()).move(node_id, address, _deadline(timeout))
 
@@ -448,7 +454,10 @@ class RaftConsensus:
 
     @asynccontextmanager
     async def hold_log(self) -> AsyncIterator[SnapshotMeta | None]:
-        """Take no snapshot within the block, so that the log keeps all entries after the latest one. Yield that one."""
+        """Pause snapshots while the block runs, so that the log keeps every entry after the latest snapshot.
+
+        Yields that snapshot, or None if there is none.
+        """
         replica = self._running().replica
         replica.holders += 1
         try:
@@ -465,9 +474,13 @@ class RaftConsensus:
     # ------------------------------------------------------------ peers
 
     async def handle(self, request: Request, *, transfer: bool = False) -> Response:
-        """Answer a peer's request once everything that the answer promises is durable. transfer: see `Outgoing`.
+        """Answer a peer's request, once everything that the answer promises is durable.
 
-        Raises StoreFailed or the like when this node has left consensus.
+        Args:
+            transfer: the request is a VoteRequest that the leader asked for, to hand over its leadership.
+
+        Raises:
+            OrbitError: this node has left consensus; the error, such as StoreFailed, says why.
         """
         answer = self._running().exchange.expect()
         try:
@@ -477,18 +490,18 @@ class RaftConsensus:
             answer.cancel()  # if the request was refused
 
     def _receive(self, request: Request, token: object, *, transfer: bool = False) -> None:
-        """Do the same as `handle` without waiting: `Exchange.answer` hands the answer to the token."""
+        """Pass a peer's request to the core without waiting. The answer arrives later, by `token.set_result`."""
         driver = self._running()
         if isinstance(request, AppendEntriesRequest) and request.entries:
             driver.replica.check_room()  # the leader treats an error as a lost request, and retries
         driver.core.receive(request, token=token, now=driver.now(), transfer=transfer)
         if isinstance(request, AppendEntriesRequest):
             driver.turn_now()
-        else:  # above all snapshots: read the one that is being restored before the next one replaces it
+        else:  # mainly for snapshots: the current one must be read for its restore before the next replaces it
             driver.wake()
 
     def _notify(self, node_id: NodeId) -> None:
-        """On the leader, send a member all that is committed without the usual pause: somebody waits for it there."""
+        """On the leader, send a member all committed entries without the usual delay, because a caller waits there."""
         driver = self._running()
         driver.core._expect_read(node_id)
         driver.wake()
@@ -507,12 +520,12 @@ class RaftConsensus:
         return self._running().append(commands, sender)
 
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
-        """Yield a large machine's state for another member; see `StateSource.send`."""
+        """Yield a large machine's state in pieces, for another member. It contains at least the entry at `index`."""
         return self._running().states.send(machine, index)
 
     @property
     def _states(self) -> StateSource:
-        """What sends this node's states. Raises ConfigurationError before `start`."""
+        """The sender of this node's large states to other members. Raises ConfigurationError before `start`."""
         return self._begun.states
 
     @property
@@ -521,7 +534,7 @@ class RaftConsensus:
         return self._running().peers
 
     def introduction(self) -> Introduction:
-        """Return how this node introduces itself to peers. Raises as `handle` does."""
+        """Return the description of this node that peers get when they ask who it is. Raises as `handle` does."""
         return replace(self.peers.introduction(), lacks=self.lacks)
 
     def admit(self, node_id: NodeId, store: str) -> None:
@@ -541,7 +554,7 @@ class RaftConsensus:
 
     @old_calls.remember_peer
     async def remember_peer(self, node_id: NodeId, store: str) -> None:
-        """Note durably which store a member has; until the member is removed, no other store is accepted.
+        """Save durably which log store a member has; until the member is removed, no other store is accepted.
 
         If two stores come at once, the first stays: see `store.peers`. Nodes that are not members are not noted.
         """

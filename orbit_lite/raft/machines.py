@@ -50,7 +50,7 @@ _INDEX = struct.Struct(">Q")
 #: Most bytes in one part that `Frozen.parts` returns.
 _PART = 1024 * 1024
 
-#: Kinds of entries that no machine gets.
+#: Kinds of entries that Raft itself uses. No state machine gets them.
 _OWN = frozenset({LiteKind.NOOP, LiteKind.CONFIG})
 #: The result of an entry without a machine: a configuration, or the first entry of a leader.
 _NOTHING = b""
@@ -59,7 +59,7 @@ _VERSIONS = 100
 
 
 class _Version:
-    """The machine that stands for a version of another one's commands. It has no state."""
+    """A state machine without state, whose first entry records that the cluster uses a new command version."""
 
     def apply(self, index: int, data: bytes) -> bytes:
         return _NOTHING
@@ -81,12 +81,12 @@ def as_failure_of(name: str, action: str) -> Iterator[None]:
 
 
 def version_name(machine: str, version: int) -> str:
-    """Return the name of the machine that stands for a version of another one's commands."""
+    """Return the name of the placeholder machine for one version of a machine's commands, such as `ledger.v2`."""
     return f"{machine}.v{version}"
 
 
 def _with_versions(machines: StateMachines) -> StateMachines:
-    """Return the machines, and one more for each later version of their commands. Raises ConfigurationError."""
+    """Return the machines, plus a placeholder machine for each command version above 1. Raises ConfigurationError."""
     complete = dict(machines)
     for name, machine in machines.items():
         newest = getattr(machine, "command_version", 1)
@@ -101,7 +101,7 @@ def _with_versions(machines: StateMachines) -> StateMachines:
 
 @dataclass(eq=False, repr=False)
 class Frozen:
-    """The state at one index, to be written to a snapshot."""
+    """The state of all machines at one log index, captured so that another thread can write it to a snapshot."""
 
     index: int
     term: int
@@ -153,7 +153,12 @@ class Frozen:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """A snapshot in memory. states: the small machines' states, by name. last: each large machine's last entry."""
+    """A snapshot that was read into memory, and is ready to be restored.
+
+    Attributes:
+        states: the state of each ordinary machine, by name.
+        last: the index of each large machine's last entry, by name.
+    """
 
     meta: SnapshotMeta
     sessions: Sessions
@@ -162,14 +167,22 @@ class Loaded:
 
 
 class Machines:
-    """Applies entries. index, term: the last applied entry's index and term."""
+    """The state machines of one node: applies committed entries to them, and takes and restores their snapshots.
+
+    Args:
+        machines: the state machines, by name. A committed command for any other machine stops the node.
+
+    Attributes:
+        index: the index of the last applied entry.
+        term: the term of that entry.
+    """
 
     def __init__(self, machines: StateMachines, *, max_sessions: int) -> None:
-        """machines: name → machine; a command for an unknown machine stops the node. Raises ConfigurationError."""
+        """Check the names and versions of the machines. Raises ConfigurationError."""
         machines = _with_versions(machines)
         #: Versions that this node applies, but does not offer. So no member begins to use them.
         self._withheld = {kind for machine in machines.values() for kind in getattr(machine, "_withheld", ())}
-        #: Versions for which no command waits. So they can wait until every member answers.
+        #: Versions that no pending command needs, so their introduction can wait until every member answers.
         self._optional = {kind for machine in machines.values() for kind in getattr(machine, "_optional", ())}
         for name, machine in machines.items():
             if not is_kind(name) or name in _OWN:
@@ -280,10 +293,14 @@ class Machines:
     # ------------------------------------------------------------ snapshots
 
     def freeze(self, configuration: Configuration, *, for_first_release: bool = False) -> Frozen:
-        """Return the current state, to be written later. configuration: the one in force at `index`.
+        """Capture the current state of the machines, to be written to a snapshot later.
 
-        for_first_release: write exactly one piece of each machine that release f0ac31c knows, as it expects. Raises
-        InternalError when a machine fails.
+        Args:
+            configuration: the configuration in force at the last applied entry.
+            for_first_release: write exactly one piece of each machine that release f0ac31c knows, as it expects.
+
+        Raises:
+            InternalError: a machine has failed.
         """
         sessions = self._sessions.dump(for_first_release=for_first_release)
         states: dict[str, bytes | Iterable[bytes]] = {_SESSIONS: sessions}
@@ -392,7 +409,11 @@ def _pieces(data: _Bytes) -> Iterator[tuple[int, str, bytes]]:
 
 
 class _Bytes:
-    """A number of bytes that arrive in parts. left: how many were not taken yet."""
+    """Reads exact numbers of bytes from a snapshot that arrives in parts.
+
+    Attributes:
+        left: the number of bytes that were not read yet.
+    """
 
     def __init__(self, parts: Iterable[bytes], size: int) -> None:
         self.left = size

@@ -17,10 +17,14 @@ __all__ = ["RaftMetrics", "Sample"]
 @old_calls.raft_metrics
 @dataclass(slots=True)
 class RaftMetrics:
-    """Counts since the start of the node; durations in seconds.
+    """The counters and histograms of one Raft node since its start. Durations are in seconds.
 
-    heartbeat_send_failures: AppendEntries that failed or got no answer. proposals_failed: those made on this node.
-    entries_written: entries stored. wal_fsync: duration of the store's writes. round_trips: answer times, by peer.
+    Attributes:
+        heartbeat_send_failures: the AppendEntries that failed or got no answer.
+        proposals_failed: the proposals that were made on this node and failed.
+        entries_written: the log entries that were stored.
+        wal_fsync: the durations of the store's writes.
+        round_trips: the times until a peer answered, by peer.
     """
 
     leader_changes_seen: int = 0
@@ -40,7 +44,13 @@ class RaftMetrics:
         histogram.record(seconds)
 
     def samples(self, status: RaftStatus, *, is_running: bool, applied: int, pending: int) -> Iterator[Sample]:
-        """Return all metrics. status: supplies the core's numbers. Peers that left the cluster are dropped."""
+        """Yield all Raft metrics, and forget the round trips of peers that have left the cluster.
+
+        Args:
+            status: supplies the core's numbers.
+            applied: the index of the last applied entry.
+            pending: the number of this node's proposals that are not decided yet.
+        """
         has_leader = is_running and status.leader is not None
         numbers = {
             "has_leader": has_leader,

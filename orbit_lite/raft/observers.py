@@ -32,7 +32,10 @@ _SLOW_CALLBACK = 2.0
 
 
 class Observers:
-    """Lists of callbacks, sync or async. An exception in one is logged, and does not reach the others."""
+    """Runs the user's callbacks for Raft events, in order, in one task.
+
+    Callbacks may be sync or async. An exception in a callback is logged, and does not affect the other callbacks.
+    """
 
     def __init__(self) -> None:
         self.on_leader_elected: list[Callable[[NodeId], Awaitable[None] | None]] = []
@@ -111,7 +114,7 @@ class Observers:
 
 
 class Changes:
-    """Notices changes of the core's role, leader or term."""
+    """Detects changes of the core's role, leader or term, and tells the observers and the waiting tasks."""
 
     def __init__(self, core: RaftCore, observers: Observers, metrics: RaftMetrics) -> None:
         self._core = core
@@ -126,7 +129,11 @@ class Changes:
         self.listeners: list[Callable[[], None]] = []
 
     def look(self, failure: OrbitError | None) -> None:
-        """Report what has changed since the last call. failure: the node has left consensus, and so knows no leader."""
+        """Report the changes of role, leader, term and members since the last call.
+
+        Args:
+            failure: why the node has left consensus, or None. A node that has left knows no leader.
+        """
         core = self._core
         if core.fault != self._fault:
             self._log_fault(core.fault)
@@ -184,7 +191,7 @@ class LeaderWork:
     is_running: Callable[[], bool]
 
     async def run(self) -> None:
-        """Return when consensus has ended. Raises what `work` raises."""
+        """Run `work` in each term that this node leads, until consensus ends. Raises the errors of `work`."""
         served_term = 0
         while self.is_running():
             leadership = self.core.leadership
@@ -229,7 +236,7 @@ class LeaderWork:
 
 
 def _standing(core: RaftCore, leader: NodeId | None) -> str:
-    """Describe what a node does in its term."""
+    """Describe a node's role, leader and term in a few words."""
     if core.role is Role.LEADER:
         return f"leads in term {core.term}"
     if core.role is not Role.FOLLOWER:

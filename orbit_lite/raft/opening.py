@@ -36,11 +36,15 @@ async def open_core(
     founders: Mapping[NodeId, str],
     is_joining: bool,
 ) -> RaftCore:
-    """Return the core in the state in which the node stopped.
+    """Load the store, and return a Raft core in the state in which the node stopped.
 
-    founders: the nodes that found the cluster if the store is empty and this node does not join one.
-    Raises StoreCorrupt; ClusterMismatch for the store of another cluster or node; ConfigurationError for a node that
-    has no cluster and does not found one.
+    Args:
+        founders: the nodes that found a new cluster, if the store is empty and `is_joining` is false.
+
+    Raises:
+        StoreCorrupt: the store is damaged.
+        ClusterMismatch: the store belongs to another cluster or node.
+        ConfigurationError: the node has no cluster, and neither founds nor joins one.
     """
     loop = asyncio.get_running_loop()
     stored = await loop.run_in_executor(thread, store.load)

@@ -19,11 +19,14 @@ END: Final = _SIZE.pack(_NO_SIZE)
 
 @dataclass(frozen=True, slots=True)
 class StatePiece:
-    """One message of the answer to a member that lacks a state.
+    """One message in the stream that carries a large machine's state to a member that lacks it.
 
-    index: the last entry in the state; 0: the member is still working. The last message has no data, but the
-    checksum: the blake2b hash (32 bytes, hexadecimal) of all pieces, each with `head_of` before it. size: the bytes of
-    all pieces; 0 if the member does not know them.
+    Attributes:
+        index: the last log entry that the state contains. 0 in a keep-alive, while the sender prepares the state.
+        data: one piece of the state. Empty in the last message.
+        checksum: only in the last message: the blake2b hash (32 bytes, hexadecimal) of all pieces, each preceded by
+            its `head_of`.
+        size: the total bytes of all pieces, or 0 if the sender does not know them.
     """
 
     index: int
@@ -34,12 +37,12 @@ class StatePiece:
 
 @dataclass(frozen=True, slots=True)
 class SizedPieces(Iterator[bytes]):
-    """The pieces of a state whose size is known in advance.
+    """An iterator over the pieces of a machine's state, whose total size is known in advance.
 
     Attributes:
-        pieces: yields them.
-        size: the bytes of all of them.
-        close: releases what the machine holds for the rest, also before the first.
+        pieces: the underlying iterator.
+        size: the total bytes of all pieces.
+        close: releases the machine's resources for the unread pieces. It also works before the first piece is read.
     """
 
     pieces: Iterator[bytes]
@@ -56,7 +59,7 @@ def size_of(pieces: Iterator[bytes]) -> int:
 
 
 def close(pieces: Iterator[bytes]) -> None:
-    """Release what a machine holds for the rest of the pieces."""
+    """Close an iterator over a state's pieces, so that the machine releases its resources for the unread pieces."""
     if isinstance(pieces, Generator | SizedPieces):
         pieces.close()
 

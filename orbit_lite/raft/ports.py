@@ -92,7 +92,7 @@ class LargeStateMachine(Protocol):
         ...
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """See `StateMachine.apply`."""
+        """Apply one committed command, and return the result for its proposer. See `StateMachine.apply` for errors."""
         ...
 
     def sync(self) -> None:
@@ -140,10 +140,10 @@ class LogStore(Protocol):
 
     @property
     def life(self) -> str:
-        """`NUMBER-RANDOM`, new each time the store is opened; the number grows and is durable.
+        """The store's incarnation: `NUMBER-RANDOM`, new each time the store is opened. The number grows and is durable.
 
-        It shows peers when a node runs on an older copy of its store. Empty for a store that cannot be copied,
-        such as one in memory.
+        By it, peers detect a node on an older copy of its store. Empty for a store that cannot be copied, such as a
+        store in memory.
         """
         ...
 
@@ -161,10 +161,15 @@ class LogStore(Protocol):
     ) -> bool:
         """Write the contents of one `Ready`, in one transaction.
 
-        entries: they replace everything from entries[0].index on, and must join the stored log. chunk: it must continue
-        the incoming snapshot with the same meta, or start one at offset 0, which drops any other. install: the incoming
-        snapshot is complete: check its size and checksum, then replace the old snapshot and the whole log with it. If
-        they are wrong, drop the snapshot, write the rest and return False.
+        Args:
+            entries: replace everything from `entries[0].index` on. They must leave no gap after the stored log.
+            chunk: continues the incoming snapshot with the same meta, or starts a snapshot at offset 0, which drops any
+                other incoming snapshot.
+            install: the incoming snapshot, which is now complete. Check its size and checksum, then replace the old
+                snapshot and the whole log with it. If they are wrong, drop the incoming snapshot and write the rest.
+
+        Returns:
+            False if the snapshot to install was damaged, otherwise True.
         """
         ...
 
@@ -177,7 +182,7 @@ class LogStore(Protocol):
         ...
 
     def draft_snapshot(self, offset: int, data: bytes) -> None:
-        """Continue the draft of a snapshot of our own state, or start a new one at offset 0.
+        """Append `data` to the draft of this node's next snapshot. Offset 0 starts a new draft.
 
         The draft has no effect before `write_snapshot`. Other writes may come in between.
         """
@@ -231,7 +236,11 @@ class BoundTransport(Protocol):
     """A transport that tells peers which node it belongs to, and so needs that node."""
 
     def bind(self, node: Any) -> None:
-        """node: has node_id, cluster_id and store. Called once, before the first request."""
+        """Tell the transport which node it belongs to. Called once, before the first request.
+
+        Args:
+            node: has the attributes `node_id`, `cluster_id` and `store`.
+        """
         ...
 
 

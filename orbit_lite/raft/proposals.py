@@ -1,4 +1,4 @@
-"""Which callers wait for which log entry, and the results of recently applied entries.
+"""Gets the result of an applied entry to the caller that proposed it, and keeps recent results for late callers.
 
 A follower recognises its own batch when it applies the entry. So it needs the leader's answer about the entry's index
 only to learn that the batch was lost.
@@ -23,16 +23,21 @@ _RECENT = 4096
 
 
 class Proposal(asyncio.Future[bytes]):
-    """The result of a command. term, index: of its entry; 0 until the leader has said where that is."""
+    """The future result of a proposed command.
+
+    Attributes:
+        term: the term of the command's log entry; 0 until the leader has reported it.
+        index: the index of that entry; 0 until then, too.
+    """
 
     term = index = 0
 
 
 class Deadlines:
-    """The deadlines of many futures on one timer: nearly none is reached, and a timer for each would cost more.
+    """Fails futures at their deadlines, using one timer for all: few expire, and a timer for each would cost more.
 
     Args:
-        reprieve: is asked when a deadline is reached, and returns the seconds until it is asked again; 0: no reprieve.
+        reprieve: is called when a deadline is reached. It returns the seconds by which to postpone the check, or 0.
     """
 
     def __init__(self, reprieve: Callable[[], float] = lambda: 0.0) -> None:
@@ -80,15 +85,16 @@ class Overdue(Exception):
 
 
 class Proposals:
-    """The waiting callers, by index. If an entry of another term has that index, the proposal was lost.
+    """Delivers the result of each applied entry to the callers that proposed it.
 
-    It was also lost if an earlier index has an entry of a later term, because terms never decrease along the log. So
-    nobody waits until the new leader's log is as long as the old leader's.
+    Callers wait by log index. A proposal was lost if an entry of another term has its index. It was also lost if an
+    earlier index has an entry of a later term, because terms never decrease along the log. So no caller waits until
+    the new leader's log is as long as the old leader's.
     """
 
     def __init__(self) -> None:
         self.deadlines = Deadlines()
-        #: Forwarded batches. A batch names its author and number, so its entry needs no other sign.
+        #: Forwarded batches. A batch names its author and number, so this node recognises it when it is applied.
         self.batches: dict[Proposal, object] = {}
         self._term = 0  # the last applied entry's term
         self._waiting: dict[int, list[Proposal]] = {}
@@ -99,7 +105,12 @@ class Proposals:
         return sum(map(len, self._waiting.values())) if self._waiting else 0
 
     def wait(self, term: int, index: int, *, applied: int, proposal: Proposal | None = None) -> Proposal:
-        """Give a proposal the result of the entry at index, if it has that term. applied: the last such index."""
+        """Return a future for the result of the entry at `index`. It fails with ProposalLost if the term differs.
+
+        Args:
+            applied: the index of the last applied entry.
+            proposal: the future to use. By default, a new future is created.
+        """
         result = proposal or Proposal()
         result.term, result.index = term, index
         if index > applied and self._end is not None:
@@ -123,7 +134,7 @@ class Proposals:
             _settle(result, index, term, outcome)
 
     def recognise(self, command: object, outcome: bytes | OrbitError) -> None:
-        """Hand out the result of an applied command, if it is one of `batches`."""
+        """Deliver the result of an applied command to its proposer, if this node forwarded it as a batch."""
         for proposal, batch in self.batches.items():
             if batch == command:
                 settle([proposal], outcome)

@@ -31,7 +31,7 @@ from orbit_lite.raft.transfer import StateFetcher, in_thread
 
 __all__ = ["Replica", "parts_of"]
 
-#: Entries from which a Ready may have left others out; no more than a Ready can have.
+#: A Ready with this many committed entries may have left more behind. It must not exceed the core's limit for a Ready.
 _BURST = 256
 #: Length of a slice of applying, as a fraction of the heartbeat interval.
 _SLICE = 1 / 3
@@ -55,8 +55,8 @@ class Replica:
     applied: Callable[[LogEntry], None]  # called after each entry that may be a configuration
     in_store_thread: Callable[[Callable[[], Any]], Awaitable[Any]]
     spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]  # runs a task whose failure is the node's failure
-    wake: Callable[[], None]  # called when the core has news
-    retention: Retention | None = None  # None if the store or the transport cannot do its part
+    wake: Callable[[], None]  # called when the core has new work for the driver
+    retention: Retention | None = None  # None if the store cannot keep entries, or the transport cannot ask
 
     def __post_init__(self) -> None:
         #: The snapshot that is being written, if one is.
@@ -79,7 +79,7 @@ class Replica:
         self._snapshot_index = 0
 
     def end(self) -> None:
-        """Apply nothing more."""
+        """Stop applying entries for good, and cancel a restore that is under way."""
         self._is_over = True
         if self._restoring is not None:
             self._restoring.cancel()
@@ -87,7 +87,10 @@ class Replica:
     # ------------------------------------------------------------ entries
 
     def take(self, ready: Ready) -> bool:
-        """Restore and apply, now or later, and answer reads. Return whether the core may have held entries back."""
+        """Handle the reads, the snapshot to restore and the committed entries of a Ready, now or later.
+
+        Return whether the core may have more committed entries than the Ready could carry.
+        """
         for state in ready.reads:
             asked: Any = state.token
             if not asked.done():
@@ -106,7 +109,10 @@ class Replica:
         return len(ready.committed) >= _BURST
 
     def _apply(self, committed: Sequence[LogEntry]) -> None:
-        """Apply entries until the slice ends. Calls share a slice, because many may come in one turn of the loop."""
+        """Apply entries until the current time slice is used up.
+
+        Successive calls share one slice, because many calls may come in one turn of the event loop.
+        """
         if self._time_left <= 0:
             return
         machines, proposals, clock = self.machines, self.proposals, self._clock
@@ -185,9 +191,9 @@ class Replica:
     # ------------------------------------------------------------ snapshots of this node's state
 
     def begin_snapshot(self) -> None:
-        """Take a snapshot, unless nothing is new, somebody holds the log, or another snapshot is written or restored.
+        """Start a snapshot, unless nothing is new, `hold_log` is active, or another snapshot is written or restored.
 
-        Written after the leader's, ours would replace it, and the log would have a gap. Raises InternalError when a
+        If ours were written after a leader's snapshot, it would replace that and leave a gap. Raises InternalError if a
         state machine fails.
         """
         index = self.machines.index
@@ -244,7 +250,7 @@ class Replica:
         load = partial(self.machines.load, meta, parts_of(self.store, meta))
         try:
             loaded = await asyncio.get_running_loop().run_in_executor(None, load)
-        except LookupError:  # the store's
+        except LookupError:  # the store no longer has this snapshot
             return False
         for name, machine in self.machines.lacking(loaded).items():
             self.machines.used.add(name)  # already now, so that its proposals need not wait for the transfer

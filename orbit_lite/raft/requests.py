@@ -52,7 +52,10 @@ def check_size(data: bytes, client: str, limit: int) -> None:
 
 
 class Requests:
-    """Asks the core if this node leads, otherwise the leader. Deadlines are times of the event loop."""
+    """Makes proposals and reads, with retries: on the local core if this node leads, otherwise through the leader.
+
+    Deadlines are times on the event loop's clock.
+    """
 
     def __init__(self, driver: Driver) -> None:
         self._driver = driver
@@ -61,7 +64,7 @@ class Requests:
         self._unconfirmed: ProposalDropped | None = None  # why the latest check of a machine's first command failed
 
     async def pause(self, deadline: float) -> bool:
-        """Wait before a retry. Return False at once when no time is left for one."""
+        """Wait briefly before a retry, and return True. Return False at once if the deadline is too near."""
         if deadline - self._driver.now() <= PAUSE:
             return False
         await self._driver.changes.wait(PAUSE)
@@ -120,9 +123,10 @@ class Requests:
     # ------------------------------------------------------------ proposals
 
     async def propose(self, command: LiteCommand, deadline: float) -> bytes:
-        """Return the command's result. Retry it until it is decided (with a session) or until it may have been made.
+        """Replicate a command and return its result, retrying while that is safe.
 
-        Raises as `RaftConsensus.propose`.
+        A command with a session is retried until its outcome is known. Any other command is retried only while it
+        has certainly not reached the log. Raises as `RaftConsensus.propose` does.
         """
         driver, is_unsure = self._driver, False
         while True:
@@ -147,7 +151,10 @@ class Requests:
                 self._was_retried_unsure = is_unsure
 
     async def propose_once(self, kind: str, data: bytes, sessions: OwnSessions, deadline: float) -> bytes:
-        """Return the result of a command that names no client. One of the node's own sessions makes it count once."""
+        """Replicate a command that names no client, and return its result.
+
+        The command is numbered in one of this node's sessions, so that retries apply it only once.
+        """
         while True:
             session = sessions.with_room()
             seq, since = session.begin(self._driver.replica.machines.sessions, self._core.commit)
@@ -161,7 +168,10 @@ class Requests:
                 session.end(seq)
 
     async def introduce(self, kind: str, deadline: float) -> None:
-        """Commit an empty entry for a machine, unless it has had one. Two such entries do no harm, so it is retried."""
+        """Commit an empty entry for a state machine that has had no entry yet, to put that machine into use.
+
+        A second such entry does no harm, so a lost proposal is retried.
+        """
         while kind not in self._driver.replica.machines.used:
             try:
                 await self.propose(LiteCommand(kind, "", 0, b""), deadline)

@@ -40,7 +40,13 @@ _RESULT = struct.Struct(">QI")
 
 @dataclass(slots=True)
 class _Session:
-    """floor: the largest number whose result is forgotten, or 0. last: index of the session's last entry in the log."""
+    """The remembered results of one client's proposals.
+
+    Attributes:
+        floor: the largest sequence number whose result is forgotten, or 0.
+        last: the index of the session's last entry in the log.
+        results: the results, by sequence number.
+    """
 
     floor: int = 0
     last: int = 0
@@ -48,7 +54,11 @@ class _Session:
 
 
 class Sessions:
-    """The results of proposals, by client and number. limit: most sessions to remember."""
+    """The replicated table of proposals' results, by client and sequence number, which recognises retries.
+
+    Args:
+        limit: the most sessions to remember.
+    """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
@@ -61,10 +71,16 @@ class Sessions:
         return len(self._sessions)
 
     def apply(self, client: str, seq: int, run: Callable[[], bytes], *, index: int, since: int) -> bytes:
-        """Return the result of the client's proposal `seq`: run it, or return the earlier result.
+        """Run a client's proposal and return its result, or return the earlier result if the proposal is a retry.
 
-        seq: at least 1. index: the entry's log index. since: an index before which the client had no entry; 0: none.
-        Raises SessionForgotten without running it when nobody knows whether it was applied before.
+        Args:
+            seq: the proposal's sequence number, at least 1.
+            run: applies the command.
+            index: the log index of the proposal's entry.
+            since: a log index before which the client had no entry, or 0 if the command names none.
+
+        Raises:
+            SessionForgotten: it is unknown whether the proposal was applied before. It is not run.
         """
         self.has_indices = self.has_indices or since > 0
         session = self._sessions.get(client)
@@ -106,7 +122,11 @@ class Sessions:
         return _Session()
 
     def dump(self, *, for_first_release: bool = False) -> bytes:
-        """Return the table as bytes; equal tables give equal bytes. for_first_release: if it has no indices."""
+        """Return the table as bytes. Equal tables give equal bytes.
+
+        Args:
+            for_first_release: use the format of release f0ac31c, unless the table has log indices.
+        """
         is_old = for_first_release and not self.has_indices
         count = len(self._sessions)
         parts = [_OLD_HEAD.pack(count) if is_old else _HEAD.pack(_MAGIC, self._forgotten, count)]
@@ -149,14 +169,22 @@ class Sessions:
 
 
 class FirstSeen:
-    """When this node first heard of each client: the `since` of its commands. limit: most clients to remember."""
+    """Remembers the commit index at which this node first saw each client: the default `since` of its commands.
+
+    Args:
+        limit: the most clients to remember.
+    """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
         self._indices: dict[str, int] = {}  # least recently used first
 
     def of(self, client: str, commit: int) -> int:
-        """Return the commit index at the client's first proposal. commit: the current one, for a new client."""
+        """Return the commit index at the client's first proposal.
+
+        Args:
+            commit: the current commit index, which is recorded if the client is new.
+        """
         index = self._indices.pop(client, commit)
         self._indices[client] = index
         if len(self._indices) > self._limit:
@@ -180,16 +208,19 @@ class OwnSession:
 
     @property
     def has_room(self) -> bool:
-        """Whether the table would still remember the oldest pending proposal after one more."""
+        """Whether another proposal may begin without pushing the oldest pending one out of the session's WINDOW."""
         for begun, _ in self._pending.values():
             return self._begun - begun < WINDOW
         return True
 
     def begin(self, table: Sessions, commit: int) -> tuple[int, int]:
-        """Return `seq` and `since` for a new proposal; `end` it later. commit: the node's commit index.
+        """Return `seq` and `since` for a new proposal. Call `end` when it will not be retried any more.
 
-        `since` is that of the oldest pending proposal. With a later index, the new proposal could found a forgotten
-        session anew, in which a retry of the oldest would be applied a second time.
+        `since` is that of the oldest pending proposal. With a later index, the new proposal could recreate a forgotten
+        session, in which a retry of the oldest proposal would be applied a second time.
+
+        Args:
+            commit: the node's commit index.
         """
         latest = table.latest(self.name)
         if latest > self._seq or not self._begun:
@@ -206,7 +237,11 @@ class OwnSession:
 
 
 class OwnSessions:
-    """As many sessions as a node's concurrent proposals need. gap: a random number of 40 bits."""
+    """A node's pool of sessions for proposals that name no client. It grows with the concurrent proposals.
+
+    Args:
+        gap: a random number of 40 bits. Each session skips that many sequence numbers after those of earlier processes.
+    """
 
     def __init__(self, node: str, gap: int) -> None:
         self._prefix = "~" + blake2b(node.encode(), digest_size=8).hexdigest()

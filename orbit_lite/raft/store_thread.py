@@ -32,15 +32,21 @@ T = TypeVar("T")
 _GRACE = 5.0
 #: Seconds that the loop waits for a write.
 _PATIENCE = 0.002
-#: Most writes in a row for which it does not wait, because earlier ones took too long.
+#: Most writes in a row for which the loop does not wait, because earlier ones took too long.
 _MOST_SKIPPED = 32
 
 
 class StoreThread(Executor):
-    """Runs one job after the other. The store settles after each job, and the job's caller does not wait for that."""
+    """An executor that runs all jobs on a node's log store in one thread, in order.
+
+    After each job it calls `LogStore.settle`, for which the job's caller does not wait.
+
+    Args:
+        failed: is called in the thread with the error, if `settle` or the work passed to `begin` fails.
+    """
 
     def __init__(self, name: str, store: LogStore, failed: Callable[[BaseException], object]) -> None:
-        """failed: called in the thread with the error when settling or the work of `begin` fails."""
+        """Create the executor. Its thread starts with the first job."""
         self._name = name
         self._store = store
         self._failed = failed
@@ -64,7 +70,10 @@ class StoreThread(Executor):
         return result
 
     def begin(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Callable[[], object]]) -> None:
-        """Run `work` in the thread, then call what it returns in the loop: before this returns, if it is quick."""
+        """Run `work` in the thread, then run the callback that it returns in the event loop.
+
+        If `work` is quick, the callback runs before this method returns.
+        """
         if _places_work(loop):
             loop.run_in_executor(self, self._run, partial(self._tell, work, loop.call_soon_threadsafe))
         elif self._skips:
@@ -74,7 +83,7 @@ class StoreThread(Executor):
             self._wait_for(loop, work)
 
     def _wait_for(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Callable[[], object]]) -> None:
-        finished, first = threading.Lock(), threading.Lock()  # who takes `first` decides how the result travels
+        finished, first = threading.Lock(), threading.Lock()  # the first to take `first` decides the result's path
         results = []
 
         def hand_back(then: Callable[[], object]) -> None:

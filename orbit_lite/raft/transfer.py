@@ -52,7 +52,10 @@ NO_ROOM: Final = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
 
 
 async def in_thread(work: Callable[[], T]) -> T:
-    """Run `work` on a machine in a thread. When cancelled, wait for its end: the machine may be closed after that."""
+    """Run blocking work of a state machine in a thread.
+
+    If cancelled, wait for the work to end first, because the caller may then close the machine.
+    """
     job = asyncio.get_running_loop().run_in_executor(None, work)
     try:
         return await asyncio.shield(job)
@@ -62,12 +65,16 @@ async def in_thread(work: Callable[[], T]) -> T:
 
 
 class StateSource:
-    """Sends the states of this node's machines. check: raises when the node cannot send any."""
+    """Sends the states of this node's large machines to members that lack them.
+
+    Args:
+        check: raises an error if the node cannot send states any more.
+    """
 
     def __init__(self, node_id: NodeId, machines: Mapping[str, LargeStateMachine], check: Callable[[], None]) -> None:
-        #: All that this node sends and receives.
+        #: The progress of all transfers that this node sends and receives.
         self.meters = Meters(node_id)
-        #: The machines that get their states now. Until they are done, they may show a part of one.
+        #: The machines that are being restored. Until that is done, their states may be incomplete.
         self.restoring: set[str] = set()
         self._node_id = node_id
         self._machines = machines
@@ -79,7 +86,7 @@ class StateSource:
         return unless_stalled(self._send(name, index))
 
     def check_whole(self, name: str) -> None:
-        """Raise ClusterError if a machine's `snapshot` may give a part of a state."""
+        """Raise ClusterError if the machine is being restored, because its `snapshot` could then be incomplete."""
         if name in self.restoring:
             raise ClusterError(f"{self._node_id} gets the state of {name!r} itself", code=Status.UNAVAILABLE)
 
@@ -138,7 +145,11 @@ class StateSource:
 
 
 class StateFetcher:
-    """Gets the states that this node's machines lack. source: the node's."""
+    """Fetches the states that this node's large machines lack from other members.
+
+    Args:
+        source: this node's sender of states, which must know of each restore and keeps the progress meters.
+    """
 
     def __init__(self, core: RaftCore, transport: RaftTransport, source: StateSource | None = None) -> None:
         self._core = core
@@ -151,7 +162,7 @@ class StateFetcher:
 
     @property
     def waits(self) -> str:
-        """What the node waits for; empty when no machine lacks its state."""
+        """A description of the state that the node is waiting for; empty when no machine lacks its state."""
         if self._meter is not None and self._meter.told:
             return f"it gets {self._meter.subject}: {self._meter.told}"  # the log also gets each change of this
         return self._waits
@@ -196,7 +207,7 @@ class StateFetcher:
     async def _receive(
         self, name: str, machine: LargeStateMachine, last: int, peer: NodeId, answer: AsyncGenerator[StatePiece, None]
     ) -> None:
-        """Restore the state in a member's answer. Raises as `_restore` does."""
+        """Restore a machine from the stream of pieces that one member sends. Raises as `_restore` does."""
 
         async def await_log() -> None:
             self.index = arrival.index
@@ -236,7 +247,10 @@ class StateFetcher:
 
 
 class _MachineFailed(Exception):
-    """This node's machine has failed. A member's failure may arrive as the same error, and must not stop this node."""
+    """Wraps a failure of this node's state machine during a restore.
+
+    A sending member's failure may arrive as the same InternalError, but must not stop this node.
+    """
 
     def __init__(self, failure: InternalError) -> None:
         super().__init__(failure)
@@ -244,15 +258,18 @@ class _MachineFailed(Exception):
 
 
 class _Arrival:
-    """The answer of one member.
+    """Reads and checks the stream in which one member sends a machine's state.
+
+    Args:
+        last: the log entry that the state must contain.
 
     Attributes:
         index: the last entry in the state, once `begin` has returned.
-        error: why the rest of the state will not arrive, once `pieces` has raised it.
+        error: why the rest of the state will not arrive, once `pieces` has raised that error.
     """
 
     def __init__(self, messages: AsyncIterator[StatePiece], last: int, meter: Meter) -> None:
-        """last: the entry that the state must contain."""
+        """Wrap the member's messages. Nothing is read before `begin`."""
         self.index = 0
         self.error: Exception | None = None
         self._messages = messages
@@ -265,7 +282,11 @@ class _Arrival:
         self._message = await self._next()
 
     async def pieces(self, before_last: Callable[[], Awaitable[None]]) -> AsyncGenerator[bytes, None]:
-        """Yield the pieces, or raise OrbitError or OSError. before_last: awaited once the checksum has proved right."""
+        """Yield the pieces of the state; the last piece only if the checksum is right. Raises OrbitError, OSError.
+
+        Args:
+            before_last: is awaited after the checksum is verified, before the last piece is yielded.
+        """
         digest = blake2b(digest_size=32)
         held: list[bytes] = []
         try:
@@ -310,7 +331,10 @@ def _add(digest: blake2b, piece: bytes) -> None:
 
 
 def _restore(name: str, machine: LargeStateMachine, arrival: _Arrival, pieces: Iterator[bytes]) -> None:
-    """Give a machine its state. Raises _MachineFailed; OrbitError or OSError if another attempt may succeed."""
+    """Restore a large machine from arriving pieces, and make its new state durable.
+
+    Raises _MachineFailed if the machine is at fault, and OrbitError or OSError if another attempt may succeed.
+    """
     index = arrival.index
     action = f"restore its state at {index}"
     try:

@@ -4,16 +4,16 @@ The metadata of each request names the cluster, node and store of its sender, an
 them. The receiver checks that before it decodes the request, so a stranger costs next to nothing and changes nothing.
 An answer is valid only on a connection on which the peer has introduced itself.
 
-A store has an id, generated when it is created, and a life, generated at each start: a growing number and a random
-part. Members remember durably which store each of them last had. So they recognise
+A store has an id, generated when it is created, and an incarnation, generated at each start: a growing number and a
+random part. Members remember durably which store each of them last had. So they recognise
 
 - a node that lost its store: the id differs;
-- a node that runs on an older copy of its store, such as a restored disk image: its life is earlier than the one that
-  they remember, or has the same number and another random part. The leader also recognises such a copy by its log,
+- a node that runs on an older copy of its store, such as a restored disk image: its incarnation is earlier than the
+  remembered one, or has the same number and another random part. The leader also recognises such a copy by its log,
   which ends before the entries that the node confirmed.
 
 Both have forgotten votes and entries that others rely on. They are refused until they are removed from the cluster and
-added again. A crash alone never looks like that: confirmed entries are durable, and so is the life.
+added again. A crash alone never looks like that: confirmed entries are durable, and so is the incarnation.
 
 An Orbit-RS node sends none of this and acknowledges entries without storing them: it is never trusted.
 
@@ -65,7 +65,7 @@ TO_STORE = "orbit-raft-to-store"
 #: Printable ASCII characters that need no encoding: all but "%" and the blank, which may not begin or end a value.
 _SAFE = "!\"#$&'()*+,/:;<=>?@[\\]^`{|}"
 
-#: Later than every real life of a store.
+#: Later than every real incarnation of a store.
 _NO_INCARNATION = (1 << 63) - 1
 _INCARNATION_DIGITS = 19
 
@@ -73,19 +73,23 @@ _WHAT_TO_DO = "remove it from the cluster, then add it again with an empty direc
 
 
 class Said(Protocol):
-    """The metadata in which a caller introduces itself."""
+    """The metadata of a request, in which the calling node names its cluster, id and store."""
 
     def get(self, name: str, /) -> str | bytes | None: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Introduction:
-    """How a node introduces itself.
+    """A node's answer when a peer asks who it is.
 
-    store: see `store_name`. founding: see `check_founding`. position: its term and the durable end of its log, or None.
-    members: its configuration's members, with the store of each, empty where unknown. kinds: the kinds of entries that
-    it can apply. lacks: why it does not have the whole state yet; empty once it does. addresses: where it reaches the
-    members that have no address in the configuration.
+    Attributes:
+        store: the id and incarnation of its log store, as `store_name` joins them.
+        founding: the `founding_id` of its cluster; empty if it has none.
+        position: its term and the last durable index of its log, or None.
+        members: the members in its configuration, each with its store, or with "" where that is unknown.
+        kinds: the kinds of entries that it can apply.
+        lacks: why it does not have the whole state yet; empty once it does.
+        addresses: where it reaches the members that have no address in the configuration.
     """
 
     cluster_id: str
@@ -99,21 +103,28 @@ class Introduction:
     addresses: Mapping[str, str] = field(default_factory=dict)
 
 
-# ---------------------------------------------------------------- stores and their lives
+# ---------------------------------------------------------------- stores and their incarnations
 
 
 def store_name(store_id: str, life: str) -> str:
-    """Return the name by which peers remember a store: `ID/NUMBER-RANDOM`, or just the id if it has no lives."""
+    """Return the name by which peers remember a store: `ID/NUMBER-RANDOM`, or only the id if `life` is empty.
+
+    Args:
+        life: the store's incarnation, which is new at each start.
+    """
     return f"{store_id}/{life}" if life else store_id
 
 
 def without_future(store: str) -> str:
-    """Return the name to remember for a store that turned out to be an older copy: all its lives are invalid."""
+    """Return the name to remember for a store that turned out to be an older copy, so that it is always refused.
+
+    The name has an incarnation that is later than any real one.
+    """
     return store_name(_parts(store)[0], f"{_NO_INCARNATION}-")
 
 
 def _parts(store: str) -> tuple[str, int, str]:
-    """Return the id, the number of the life and its random part. A name without a life has number 0."""
+    """Split a store's name into its id, its incarnation's number (0 if it has none) and the random part."""
     store_id, slash, incarnation = store.rpartition("/")
     number, dash, random_part = incarnation.partition("-")
     if slash and dash and number.isascii() and number.isdigit() and len(number) <= _INCARNATION_DIGITS:
@@ -122,7 +133,7 @@ def _parts(store: str) -> tuple[str, int, str]:
 
 
 def is_news(remembered: str | None, store: str) -> bool:
-    """Return whether to remember this store instead: it is the first one, or the same one in a later life."""
+    """Return whether `store` should replace the remembered name: none is known, or it is a later incarnation."""
     if remembered is None or remembered == store:
         return remembered is None
     (known_id, known_number, _), (store_id, number, _) = _parts(remembered), _parts(store)
@@ -130,24 +141,28 @@ def is_news(remembered: str | None, store: str) -> bool:
 
 
 def is_copy(store: str, other: str) -> bool:
-    """Return whether two open stores are copies of the same one."""
+    """Return whether two names belong to copies of one store: the id is equal, but the incarnation differs."""
     return store != other and _parts(store)[0] == _parts(other)[0]
 
 
 def has_forgotten(confirmed: tuple[int, int], position: tuple[int, int]) -> bool:
     """Return whether a node's store lacks entries that the node confirmed to its leader.
 
-    confirmed: the leader's term, and the index up to which the node confirmed the leader's log. position: see
-    `Introduction`. Within that term only the leader changes the node's log, and keeps what was confirmed. In a later
-    term another leader may have truncated it.
+    Within the leader's term, only that leader changes the node's log, and it keeps the confirmed entries. In a later
+    term, another leader may have truncated the log.
+
+    Args:
+        confirmed: the leader's term, and the index up to which the node confirmed the leader's log.
+        position: the node's term, and the last durable index of its log.
     """
     return position < confirmed
 
 
 def check_store(node_id: NodeId, store: str, remembered: str | None, who: str | None) -> None:
-    """Raise WipedNode unless this is the remembered store, in the same life or a later one.
+    """Raise WipedNode unless `store` is the remembered store, in the same incarnation or a later one.
 
-    who: which side lost it, to tell the other side: see WIPED.
+    Args:
+        who: the side of a request that has this store, "sender" or "receiver", for the error's metadata; or None.
     """
     if remembered is None or remembered == store:
         return
@@ -168,9 +183,11 @@ def check_store(node_id: NodeId, store: str, remembered: str | None, who: str | 
 def introduce(
     cluster_id: str, node_id: NodeId, store: str, to: NodeId, to_store: str | None, *, founding: str = ""
 ) -> dict[str, str]:
-    """Return the metadata of requests to a node.
+    """Return the request metadata that identifies this node, and the receiver that it expects.
 
-    to_store: the node's store, if known. founding: see `check_founding`.
+    Args:
+        to_store: the receiver's store, if known.
+        founding: the `founding_id` of this node's cluster.
     """
     said = {CLUSTER: cluster_id, NODE: str(node_id), STORE: store, TO_NODE: str(to)}
     if founding:
@@ -189,10 +206,14 @@ def _read(metadata: Said, name: str) -> str | None:
 
 
 def check_founding(node_id: NodeId, theirs: str, ours: str) -> None:
-    """Check that a peer's cluster and ours have the same founding. Raises FoundedApart.
+    """Raise FoundedApart if a peer's cluster and ours have different founding ids.
 
-    theirs, ours: `founding_id` of the configuration in force. It is empty on a node that has not joined yet and in a
-    cluster that is older than these ids; then nothing is compared.
+    An id is empty on a node that has not joined yet, and in a cluster that is older than these ids. Then nothing is
+    compared.
+
+    Args:
+        theirs: the `founding_id` in the peer's configuration.
+        ours: the `founding_id` in this node's configuration.
     """
     if theirs and ours and theirs != ours:
         raise FoundedApart(
@@ -208,10 +229,13 @@ def check_sender(
     *,
     founding: str = "",
 ) -> tuple[NodeId, str]:
-    """Return the sender's node and store. This does not check that it is a member.
+    """Check the cluster and store that a request's metadata names, and return the sender's id and store.
 
-    known: the remembered stores. founding: ours, see `check_founding`.
-    Raises ClusterMismatch, FoundedApart, WipedNode.
+    This does not check that the sender is a member. Raises ClusterMismatch, FoundedApart, WipedNode.
+
+    Args:
+        known: the remembered store of each member.
+        founding: the `founding_id` of this node's cluster.
     """
     theirs, text, store = _read(metadata, CLUSTER), _read(metadata, NODE), _read(metadata, STORE)
     if theirs is not None and theirs != cluster_id:
@@ -225,7 +249,7 @@ def check_sender(
 
 
 def check_receiver(metadata: Said, node_id: NodeId, store: str) -> None:
-    """Check that the sender means this node. Raises ClusterMismatch, WipedNode."""
+    """Check that a request is addressed to this node and its store. Raises ClusterMismatch, WipedNode."""
     meant, meant_store = _read(metadata, TO_NODE), _read(metadata, TO_STORE)
     if meant is not None and meant != str(node_id):
         raise ClusterMismatch(f"this is {node_id}, not {quote(meant)}")
@@ -236,9 +260,10 @@ def check_receiver(metadata: Said, node_id: NodeId, store: str) -> None:
 
 
 def check_peer(said: Introduction, cluster_id: str, expected: NodeId, remembered: str | None) -> None:
-    """Check that the expected node has answered. remembered: its store, if known.
+    """Check that an introduction comes from the expected node, cluster and store. Raises ClusterMismatch, WipedNode.
 
-    Raises ClusterMismatch, WipedNode.
+    Args:
+        remembered: the store that the node had before, if known.
     """
     if said.cluster_id != cluster_id:
         raise ClusterMismatch(f"{expected}: it is of cluster {quote(said.cluster_id)!r}, this is {cluster_id!r}")

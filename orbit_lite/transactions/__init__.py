@@ -1,4 +1,4 @@
-"""The public names of two-phase commit. Its code is in `orbit_lite._two_phase`."""
+"""The public names of two-phase commit. Their code is in `orbit_lite._two_phase`."""
 
 from orbit_lite import _lazy
 from orbit_lite._two_phase.conductor import CommitOwn

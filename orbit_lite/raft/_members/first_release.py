@@ -67,6 +67,6 @@ async def await_upgrade(
 
 async def _is_upgraded(transport: AskingTransport, node_id: NodeId) -> bool:
     try:
-        return (await transport.ask_who(node_id)).position is not None  # the first release does not tell it
+        return (await transport.ask_who(node_id)).position is not None  # the first release sends no position
     except OrbitError:
         return False

@@ -33,7 +33,7 @@ class Peers:
     transport: RaftTransport
     store: LogStore
     _: KW_ONLY
-    in_thread: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]]  # this and the next: as for `Replica`
+    in_thread: Callable[[Callable[[], Any]], Coroutine[Any, Any, Any]]  # runs a function in the store's thread
     spawn: Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]
     kinds: frozenset[str] = frozenset(LiteKind)  # the kinds of entries that this node can apply
 
@@ -94,7 +94,7 @@ class Peers:
     async def _search_addresses(self, transport: AskingTransport) -> None:
         """Ask the known nodes for the addresses that this node lacks, until it has them all.
 
-        An answer never replaces an address, and whoever listens at a new one must still identify itself.
+        An answer never replaces an address, and the node at a new address must still identify itself.
         """
         for rounds in count(1):
             for said in await transport.ask_around():
@@ -105,7 +105,7 @@ class Peers:
                 return
             await asyncio.sleep(_SEARCH.after(rounds, 0.5))
 
-    # ------------------------------------------------------------ who counts
+    # ------------------------------------------------------------ which nodes to trust
 
     def introduction(self) -> Introduction:
         """Return the description of this node that peers get when they ask who it is."""
@@ -187,7 +187,7 @@ class Peers:
             raise problem
 
     async def _survey(self, kind: str, needs_all: bool) -> OrbitError | None:
-        """Return why entries of this kind cannot be proposed, or None."""
+        """Ask each member whether it can apply entries of this kind. Return the error for the proposer, or None."""
         if self._asking is None:
             return None
         for member in self.core.configuration.members:
@@ -273,7 +273,7 @@ class Peers:
             await asyncio.shield(writing)
 
     async def forget_strangers(self, *configurations: Configuration) -> None:
-        """Forget the stores of nodes that are in none of the configurations: they may return with new ones."""
+        """Forget the stores of nodes that are in none of the configurations: such nodes may rejoin with new stores."""
         members = {member.node_id for known in configurations for member in known.members}
 
         def forget() -> None:

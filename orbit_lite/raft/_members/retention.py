@@ -36,11 +36,11 @@ _log = logging.getLogger("orbit_lite.raft")
 
 #: Bytes to which the log may grow, however small the state is.
 _MIN_LIMIT: Final = 1 << 30
-#: Share of the space that would be free without the log, beyond which it never grows.
+#: The log's largest share of the disk space that would be free without the log.
 _MAX_SHARE: Final = 1 / 4
-#: Seconds between two rounds of questions. Each takes a connection of its own to each member.
+#: Seconds between two rounds of asking the members for their positions. A round opens a connection to each member.
 _INTERVAL: Final = 2.0
-#: So many AppendEntries are read from the disk at a time.
+#: How many AppendEntries' worth of entries are read from the disk at a time.
 _READ_AHEAD: Final = 4
 
 
@@ -67,7 +67,7 @@ class KeepingStore(Protocol):
 
     @property
     def _first_index(self) -> int:
-        """The oldest entry on disk. Any thread may read this."""
+        """The index of the oldest entry on disk. Any thread may read this."""
         ...
 
     def write_snapshot(self, meta: SnapshotMeta, *, first_index: int) -> None: ...
@@ -96,13 +96,13 @@ class KeepingStore(Protocol):
 class _Member:
     """What this node knows of another member's log."""
 
-    #: An entry that it has; the later ones are kept. None: the log has moved on, and it has not answered since.
+    #: An entry that the member has; later entries are kept. None if those were dropped, until the member answers again.
     has: int | None = 0
     #: The end of its log in its latest answer; None if it gave none in the last round.
     answer: int | None = None
-    #: Whether it answers, and gets a copy or entries that are no longer in memory.
+    #: Whether the member answers, and is receiving a copy of the state or entries that are no longer in memory.
     is_catching_up: bool = False
-    #: The latest snapshot that it is known to have got from this node.
+    #: The index of the latest snapshot that the member is known to have received from this node.
     installed: int = 0
 
 
@@ -137,7 +137,7 @@ class Retention:
         self._reading: set[NodeId] = set()
 
     async def write_snapshot(self, meta: SnapshotMeta, first_index: int) -> None:
-        """Store the draft of a snapshot, after which the log in memory begins at first_index."""
+        """Replace the store's snapshot with the draft. Keep the entries before `first_index` that members need."""
         store = self.store
         if self._first_needed(first_index) >= first_index and not self.keeps_entries():
             await self.in_store_thread(partial(store.write_snapshot, meta, first_index=first_index))
@@ -146,7 +146,7 @@ class Retention:
             await self._drop_some(first_index)
 
     def review(self) -> None:
-        """Ask the members how far they are, and drop what they no longer need. Call it after each snapshot."""
+        """Ask the members where their logs end, and drop the entries that all have. Call this after each snapshot."""
         self._wants_answers = True
         if not self._is_asking:
             self._is_asking = True
@@ -239,7 +239,7 @@ class Retention:
             member.is_catching_up = False
             return
         end = said.position[1]
-        # A former leader's log may end in entries that the cluster has replaced. Not so once it takes new ones.
+        # A former leader's log may end in entries that the cluster has replaced. A log that moves has none.
         if end >= in_memory or member.answer not in (None, end):
             member.has = end
         elif member.has is None:
@@ -279,7 +279,7 @@ class Retention:
 
     def _is_over_limit(self) -> bool:
         space = self.store._space()
-        if space.used <= limit_of(space, 0):  # which spares the look at the state's files
+        if space.used <= limit_of(space, 0):  # no need to measure the state's files then
             return False
         return space.used > limit_of(space, self.state_bytes())
 

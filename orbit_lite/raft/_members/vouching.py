@@ -47,11 +47,11 @@ class Vouching:
         return True
 
     def store_of(self, node_id: NodeId) -> str:
-        """Return the store that a member has vouched for, or ""."""
+        """Return the name of the node's store as a vouching member reported it, or ""."""
         return self._stores.get(node_id, "")
 
     def begin(self, now: float) -> bool:
-        """Return whether to ask all known nodes now."""
+        """Begin a round of questions, and return True; or return False if a round is under way or has just ended."""
         if self._is_asking or now < self._next:
             return False
         self._is_asking = True

@@ -31,7 +31,7 @@ class Duties:
     """
 
     stored: HardState  # the hard state that was handed out last
-    writes: int = 0  # number of the write that was handed out last
+    writes: int = 0  # number of the latest write that a Ready has handed to the driver
     written: int = 0  # number of the last durable write
     is_writing: bool = False
     write_began: float = 0.0  # when the latest write was handed out; seconds

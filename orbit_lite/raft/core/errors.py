@@ -30,7 +30,11 @@ WIPED = "orbit-raft-wiped"
 
 
 class NotLeader(ClusterError):
-    """Only the leader can do this; nothing was done. leader: the leader, as far as this node knows."""
+    """Only the leader can do this; nothing was done.
+
+    Attributes:
+        leader: the leader, as far as this node knows.
+    """
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-3001"
@@ -130,7 +134,10 @@ class JoinRefused(ClusterError):
 class WipedNode(ClusterError):
     """A node came back under its old id without its store: its votes and entries are lost.
 
-    It must not vote. Remove it from the cluster, then add it again as a learner. is_us: a peer says this of our node.
+    It must not vote. Remove it from the cluster, then add it again as a learner.
+
+    Attributes:
+        is_us: whether a peer has reported this about our node.
     """
 
     code = Status.FAILED_PRECONDITION

@@ -261,7 +261,7 @@ Response: TypeAlias = (
 
 
 # ---------------------------------------------------------------- duties
-# Those of every entry are not frozen, which would make them several times as slow to create.
+# The classes that are created for every entry are not frozen: that would make them several times as slow to create.
 
 
 @dataclass(slots=True, unsafe_hash=True)

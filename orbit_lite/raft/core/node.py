@@ -331,7 +331,7 @@ class RaftCore(RaftState):
 
     @property
     def _released(self) -> int:
-        """The last entry that may be written now."""
+        """The index of the last entry that may be written now. A leader delays later entries, to form a batch."""
         return self.log.last_index if self.leadership is None else self.leadership.released
 
     def ready(self) -> Ready:

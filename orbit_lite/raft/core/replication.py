@@ -17,8 +17,8 @@ def heartbeat(raft: RaftState, progress: Progress, *, is_notice: bool = False, i
     """Send an AppendEntries without entries. Followers accept it, because it builds on an entry that they hold.
 
     Args:
-        is_notice: it only reports a commit, and needs no answer.
-        is_for_reads: it is not due, but reads wait for its round.
+        is_notice: the request only reports a commit, and needs no answer.
+        is_for_reads: the request is an extra heartbeat, whose round of answers confirms pending reads.
     """
     log, match = raft.log, progress.match_index
     term = log.term(match)
