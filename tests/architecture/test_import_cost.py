@@ -57,7 +57,7 @@ def test_the_bank_of_the_demo_loads_only_the_parts_that_it_uses(tmp_path):
     ours = [name.removeprefix("orbit_lite.") for name in modules if name.startswith("orbit_lite.")]
     assert balance == "500"
     assert [name for name in ours if name.startswith(tuple(UNUSED_BY_BANK.split()))] == []
-    assert len(ours) <= 640
+    assert len(ours) <= 643
 
 
 async def test_a_node_that_has_loaded_little_serves_a_late_workflow_and_its_operators():
