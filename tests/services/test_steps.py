@@ -98,7 +98,7 @@ async def test_a_member_gets_the_outcome_and_knows_when_the_runner_is_gone(start
     outside = await leave_step(runner)
     address, question = question_for(runner)
     assert (await others.ask_runner(address, question)).is_running
-    assert await others.ask_runner(address, question._replace(life="an earlier one")) == Report()
+    assert await others.ask_runner(address, question._replace(incarnation="an earlier one")) == Report()
     outside.may_end.set()
     assert (await others.ask_runner(address, question._replace(hold=PATIENCE))).result == '"done"'
     await others.reach_peer(PATIENCE)
