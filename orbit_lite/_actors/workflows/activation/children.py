@@ -28,7 +28,7 @@ from orbit_lite.model._limits import LARGEST_RUN_VALUE
 
 #: The name of the signal that has a parent check on its children now.
 CHECK_CHILDREN: Final = "\0look"
-#: The same, and it also starts the missing children anew.
+#: The name of the signal that has a parent check on its children, and start the missing children anew.
 RESTART_CHILDREN: Final = "\0resume"
 
 #: Children that one turn stops without the parent's code.
@@ -51,7 +51,10 @@ def start_child(host: RunWriter, run: RunRow, child: ChildRun, arguments: str, r
 def stop_call(
     host: RunWriter, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
 ) -> list[Json]:
-    """Return the arguments of the call that stops a child. came: see `Stop`."""
+    """Return the arguments of the call that cancels or terminates a child run.
+
+    `came` is when the request to stop arrived; see `Stop`.
+    """
     if not host.engine.has_receipts():
         came = 0
     return stop_child_arguments(child, _as_parent(host, run, child), action, arguments, came)
@@ -60,13 +63,19 @@ def stop_call(
 def stop_child(
     host: RunWriter, run: RunRow, child: ChildRun, action: Action, *, arguments: str = "[]", came: int = 0
 ) -> None:
-    """Schedule that call, in a turn."""
+    """Schedule the call that cancels or terminates a child run. Call it in a turn."""
     call = stop_call(host, run, child, action, arguments=arguments, came=came)
     host.schedule(child.call_name, host.now(), *call, to=child.reference)
 
 
 async def stop_children(host: RunWriter, run: RunRow, action: Action, first: int = 0) -> str:
-    """Stop the children of a run whose code cannot, in a turn. Return a remark for the run's `problem`."""
+    """Cancel or terminate a run's open children without running the run's code. Call it in a turn.
+
+    One turn stops a batch, from the index `first` on, and schedules the next batch.
+
+    Returns:
+        A remark for the run's `problem` that names the children which cannot be stopped, or "".
+    """
     rows = [row for row in await host.rows.steps(run) if row.kind is StepKind.CHILD and not row.is_outcome]
     end = first + _MAX_STOPS_PER_TURN
     for row in rows[first:end]:
@@ -88,7 +97,10 @@ def _as_parent(host: RunWriter, run: RunRow, child: ChildRun) -> Parent:
 
 
 def tell_parents(host: RunWriter, run: RunRow, parents: Sequence[Parent]) -> None:
-    """Send the end of a child, or have its parents see why it does not end, in a turn."""
+    """Schedule a signal to each parent of a run. Call it in a turn.
+
+    If the run has ended, the signal carries its outcome. Otherwise it makes the parent check on its children.
+    """
     for parent in parents:
         name = f"parent of {parent.signal.removeprefix(CHILD)}"
         actor = actor_from_text(parent.actor)
@@ -99,7 +111,10 @@ def tell_parents(host: RunWriter, run: RunRow, parents: Sequence[Parent]) -> Non
 
 
 def end_signal(name: str, parent_id: str, view: RunView) -> Signal:
-    """Return the signal of a child's end. A result that would not fit as a JSON string follows the view as it is."""
+    """Return the signal that tells a parent run of its child's end.
+
+    The value is the child's view as JSON. A result that is too large to escape as a JSON string is appended unescaped.
+    """
     text = json.dumps(view)
     if len(text) > _MAX_END_SIGNAL:
         text = json.dumps({**view, "result": ""}) + view["result"]
@@ -107,7 +122,7 @@ def end_signal(name: str, parent_id: str, view: RunView) -> Signal:
 
 
 def view_in(value: str) -> RunView:
-    """Return the view in the value of an `end_signal`."""
+    """Decode the child's view from the value of a signal that `end_signal` has made."""
     view: RunView
     view, end = json.JSONDecoder().raw_decode(value)
     view["result"] += value[end:]
@@ -118,12 +133,13 @@ def view_in(value: str) -> RunView:
 
 
 class ChildReport(NamedTuple):
-    """What a parent sees of a child.
+    """What a parent run has found out about a child by reading the store.
 
     Attributes:
-        end: the child's row, if it has ended.
+        problem: why the child makes no progress, for people; empty if it does.
+        end: the child's row, if the child has ended.
         is_stale: the child's start keeps failing.
-        is_gone: the child was started, and has no row.
+        is_gone: the child was started, but has no row.
     """
 
     problem: str = ""
@@ -133,7 +149,7 @@ class ChildReport(NamedTuple):
 
 
 async def check_children(host: RunHost, queueing: Queueing, children: Sequence[ChildRun]) -> list[ChildReport]:
-    """Read how children are doing. This activates nobody. Raises OrbitError."""
+    """Read the status of child runs from the store, without activating their actors. Raises OrbitError."""
     reports = []
     calls: dict[str, RecordedCall] | None = None
     for child in children:

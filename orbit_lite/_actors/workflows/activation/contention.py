@@ -14,7 +14,7 @@ from orbit_lite.model import AddressableReference
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Seconds from which a step counts. A quicker one only changes the state, and has no other form.
+#: Seconds from which a step counts as slow. A quicker step only changes the state, so it has to be a method.
 MIN_SLOW_STEP: Final = 0.01
 #: Steps behind which runs must have waited.
 _MIN_STEPS: Final = 2
@@ -26,7 +26,13 @@ _MAX_GAP: Final = 60.0
 
 @dataclass(slots=True)
 class _Waits:
-    """The recent waits behind one method."""
+    """Totals of the recent waits behind the steps of one method.
+
+    Attributes:
+        steps: the number of steps behind which runs have waited.
+        seconds: the sum of the runs' waiting times.
+        ended: the loop time at which the last such step has ended.
+    """
 
     steps: int = 0
     seconds: float = 0.0
@@ -34,7 +40,12 @@ class _Waits:
 
 
 class Contention:
-    """The waits at one activation. reported: the methods that the log has named, with their types, for all actors."""
+    """Logs a warning when runs keep waiting behind a method step that occupies one active actor.
+
+    Args:
+        actor: the actor.
+        reported: the actor types and methods that have had their warning. All actors share this set.
+    """
 
     def __init__(self, actor: AddressableReference, reported: set[tuple[str, str]]) -> None:
         self._actor = actor
@@ -42,7 +53,7 @@ class Contention:
         self._waits: dict[str, _Waits] = {}
 
     def note(self, step: str, method: str, *, began: float, ended: float, waiting: int) -> None:
-        """Note that a step has held the actor for a time, at whose end so many others were waiting."""
+        """Record that a step has occupied the actor from `began` to `ended`, while `waiting` others were waiting."""
         if not waiting or (self._actor.addressable_type, method) in self._reported:
             return
         waits = self._waits.get(method)

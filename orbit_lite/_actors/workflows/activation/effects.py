@@ -33,11 +33,12 @@ from orbit_lite._values.forms import Form
 from orbit_lite.errors import LeaseExpired, OrbitError
 from orbit_lite.model import AddressableReference
 
-#: Seconds after an outage or a lost lease in which the loss of an execution is put down to that.
+#: For so many seconds after an outage or a lost lease, a lost execution is blamed on that event.
 AFTERMATH: Final = 30.0
 #: Seconds between two attempts to let the interrupted runs of an actor go on.
 _RESUME_PAUSE: Final = 0.1
-#: Seconds for which other losses are left to the recoveries of their runs, which count them.
+#: Seconds for which executions that were lost for other reasons are left to their runs' recoveries, which count the
+#: losses.
 _RECOVERY_PATIENCE: Final = 20.0
 #: Seconds between two looks at which outcomes have become durable.
 _SWEEP_PAUSE: Final = 0.1
@@ -45,19 +46,20 @@ _SWEEP_PAUSE: Final = 0.1
 
 @dataclass(eq=False, slots=True)
 class Effect:
-    """One call of an outside step's function.
+    """One call of the function of an outside step (a step that is no actor method), and its outcome.
 
     Attributes:
-        key: the same only for the same attempt at the same step, with the same arguments.
-        task: runs the function; None once that has ended.
-        has_begun: false while the function waits for a thread.
-        is_detached: the execution that has begun it has ended.
-        result: as JSON text.
-        form: that of the result.
-        describe: returns the report on `error`.
-        has_met_outage: see `calls.outages`.
+        key: identifies the attempt, the step and its arguments.
+        task: runs the function; None once the function has ended.
+        has_begun: False while the function waits for a thread.
+        is_detached: the execution that has called the function has ended.
+        result: the function's result, as JSON text.
+        has_met_outage: the function has met a database outage; see `calls.outages`.
+        form: the declared type of the result.
+        describe: returns the `Report` on `error`.
         has_failed_request: the cluster has failed a request of the function, for any reason.
-        has_strayed, has_lost_lease: it has outlived its actor's stay here, and its node's lease.
+        has_strayed: the function has outlived its actor's stay in this process.
+        has_lost_lease: the function has outlived its node's lease.
     """
 
     run_id: str
@@ -77,11 +79,15 @@ class Effect:
 
     @property
     def is_excused(self) -> bool:
-        """Whether its failure counts as no attempt. A node without a lease fails the requests of its steps."""
+        """Whether the cluster is to blame for the function's failure, which then does not count as an attempt.
+
+        That is so after an outage, or after a failed request of a stray: a node without a lease fails its steps'
+        requests.
+        """
         return self.has_met_outage or (self.has_strayed and self.has_failed_request)
 
     def report(self) -> Report:
-        """Return what another process learns of it."""
+        """Return the function's status or outcome, in the form that is sent to another process."""
         if self.task is not None:
             return Report(is_running=True)
         if self.result is not None:
@@ -89,13 +95,16 @@ class Effect:
         return self.describe()._replace(has_met_outage=self.is_excused, has_read_key=self.has_read_key)
 
     def cancel(self) -> None:
-        """Cancel the function, if it still runs and no execution would do that."""
+        """Cancel the function if it still runs after its execution has ended. Otherwise the execution cancels it."""
         if self.is_detached and self.task is not None:
             self.task.cancel()
 
 
 class Presence(ActorCall):
-    """Counts the work of runs among the node's calls, so that a drain waits for their steps, and then cuts them off."""
+    """A pseudo-call that registers a run's work among the node's running calls.
+
+    So a drain waits for the run's steps, and calls `stop` when it cuts them off.
+    """
 
     __slots__ = ("_stop",)
 
@@ -110,7 +119,7 @@ class Presence(ActorCall):
 
 
 class _KeptPresence(Presence):
-    """The same for kept effects, which a lost lease does not cut off."""
+    """A `Presence` for step functions that outlive their activation. A lost lease does not cut it off."""
 
     __slots__ = ()
 
@@ -119,7 +128,7 @@ class _KeptPresence(Presence):
 
 
 class WrittenEffects:
-    """The effects of one activation whose outcomes are written, until those are durable."""
+    """Remembers the outcomes of one activation's outside steps from their write until the commit is durable."""
 
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
@@ -154,7 +163,7 @@ class WrittenEffects:
             when_done(commits.last, forget)
 
     def close(self) -> list[Effect]:
-        """Return the effects whose outcomes may not be durable, because the activation ends."""
+        """Return and forget the effects whose outcomes may not be durable yet. Call it as the activation ends."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -165,11 +174,13 @@ class WrittenEffects:
 
 @dataclass(eq=False, slots=True)
 class _Kept:
-    """The kept effects of one actor.
+    """One actor's step functions and outcomes that have outlived their executions.
 
     Attributes:
-        cell: the actor's last cell here.
-        keeper: lets the runs go on in that cell; None if the effects are strays.
+        cell: the actor's last cell in this process.
+        presence: makes a drain wait for the effects.
+        keeper: the task that resumes the runs in that cell; None if the actor has left, so that the effects are strays.
+        by_run: the effects, by run id and attempt.
     """
 
     cell: Cell
@@ -179,14 +190,17 @@ class _Kept:
 
 
 class KeptEffects:
-    """The effects that wait for another execution, in one actor system. The actor system replaces the attributes.
+    """Keeps the running functions and unsaved outcomes of steps until their run's next execution takes them.
+
+    Each actor system has one instance, and sets its attributes.
 
     Args:
-        will_be_asked: returns whether any other home would ask this process for a stray.
+        will_be_asked: returns whether an actor's next node would ask this process for a step's outcome.
 
     Attributes:
-        resume: begins an execution of each of these runs that has none.
-        watchers: run from the first stray on, until no effect is kept.
+        resume: begins an execution for each of the listed runs that has none.
+        watchers: background jobs that run from the first stray (an effect whose actor has left) until no effect is
+            kept.
     """
 
     def __init__(self, will_be_asked: Callable[[], bool]) -> None:
@@ -201,19 +215,19 @@ class KeptEffects:
         self._lease_lost_at = -math.inf
 
     def has(self, cell: Cell, run_id: str | None = None) -> bool:
-        """Return whether a cell stays for kept effects, of one run or of any."""
+        """Return whether an actor's cell is kept in memory for unfinished steps: of the run `run_id`, or of any run."""
         kept = self._by_actor.get(cell.reference) if self._by_actor else None
         if kept is None or kept.keeper is None or kept.cell is not cell:
             return False
         return (run_id is None or run_id in kept.by_run) and cell.is_exclusive()
 
     def of_run(self, actor: AddressableReference, run_id: str) -> dict[AttemptKey, Effect]:
-        """Return the effects of a run by their keys. They stay here."""
+        """Return a run's kept effects by their attempt keys, without removing them."""
         kept = self._by_actor.get(actor)
         return {} if kept is None else kept.by_run.get(run_id, {})
 
     def stray_runs(self) -> list[tuple[AddressableReference, str]]:
-        """Return the actor and the id of each run with strays."""
+        """Return the actor and run id of each run that has kept effects here although its actor has left."""
         strays = [(actor, kept) for actor, kept in self._by_actor.items() if kept.keeper is None]
         return [(actor, run_id) for actor, kept in strays for run_id in kept.by_run]
 
@@ -225,7 +239,7 @@ class KeptEffects:
     # ------------------------------------------------------------ keeping
 
     def keep(self, cell: Cell, effects: Sequence[Effect], *, has_store_failed: bool) -> bool:
-        """Keep effects until their runs go on. Return False if nothing would take them."""
+        """Keep effects for their runs' next executions. Return False, and keep nothing, if none could take them."""
         is_exclusive = cell.is_exclusive()
         if not is_exclusive:
             self._lease_lost_at = cell.loop.time()
@@ -281,7 +295,7 @@ class KeptEffects:
     # ------------------------------------------------------------ giving up
 
     def take(self, actor: AddressableReference, run_id: str) -> dict[AttemptKey, Effect]:
-        """Return the effects of a run by their keys. The caller must adopt or cancel each."""
+        """Remove and return a run's kept effects, by their attempt keys. The caller must adopt or cancel each."""
         kept = self._by_actor.get(actor) if self._by_actor else None
         if kept is None:
             return {}

@@ -58,14 +58,14 @@ class Engine:
         self.missing = MissingTypes()
         #: No step begins here any more.
         self.is_draining = False
-        #: Nor does a caller wait here for a run.
+        #: Callers may no longer wait for a run on this node.
         self.is_leaving = False
         self.runners = Runners()
         self.effects = KeptEffects(lambda: self.runners.others is not None and self.has_runners())
         self.suspects = Suspects()
         self.recoveries = Recoveries(deadlocks.node_id)
         self.intake = Intake(lambda: self.backlog, self._backlog_of)
-        #: Differs wherever the code of the workflows may.
+        #: A random id of this actor system's code. It differs wherever the workflows' code may differ.
         self.deploy = secrets.token_hex(4)
         #: Admits the steps that need a turn of their own actor.
         self.turns = Admission(1, 1)
@@ -75,7 +75,7 @@ class Engine:
         self.waiting_steps = Counter[str]()
         #: How many steps wait for actors or use them.
         self.cluster_steps = 0
-        #: The types and methods of which the log has said that runs wait behind them.
+        #: The actor types and methods about which the log has warned that runs wait behind them.
         self.contended: set[tuple[str, str]] = set()
         self.late_answers: dict[ActorCall, LateAnswer] = {}
 

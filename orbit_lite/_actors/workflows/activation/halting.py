@@ -1,4 +1,4 @@
-"""A run halts when it pauses or ends. That concerns its parents, its queue and its callers, so it has one place."""
+"""Saves and announces that a run *halts*: it pauses or ends. Its parents, its queue and its callers must know."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from orbit_lite.model.records import FAILED_RUN
 
 
 def mark_cancelled(host: RunWriter, run: RunRow, how: str) -> None:
-    """Put into a run's row that it ends without a result. how: completes "run 1 was"."""
+    """Set a run's row to the status "cancelled". `how` completes the message "run 'id' was ..."; no row is saved."""
     reason = f"run {quote(run.id)!r} was {how}"
     run.advance(RunEvent.CANCEL)
     run.raised = ""
@@ -27,7 +27,10 @@ def mark_cancelled(host: RunWriter, run: RunRow, how: str) -> None:
 
 
 def write_halt(host: RunWriter, run: RunRow) -> None:
-    """Write that an open run has paused or ended, as its status says. `Halting.announce` must follow."""
+    """Save that an open run has paused or ended, and schedule what follows: expiry, failure flag, word to parents.
+
+    The run must have its new status already. `Halting.announce` must follow.
+    """
     run.due = 0
     run.look = 0
     run.waits = []
@@ -47,7 +50,10 @@ def write_halt(host: RunWriter, run: RunRow) -> None:
 
 
 async def terminate(host: RunWriter, run: RunRow) -> bool:
-    """End an open or failed run without its code, and return whether it was such a run. Always stop its children."""
+    """End an open or failed run without running its code, and return False if it was in neither state.
+
+    The run's children are terminated in any case.
+    """
     how = "terminated" + await stop_children(host, run, Action.TERMINATE)
     if run.status is RunState.FAILED:
         host.unschedule(FAILED_RUN + run.id)
@@ -61,7 +67,7 @@ async def terminate(host: RunWriter, run: RunRow) -> bool:
 
 
 class Halting:
-    """Announces the halts of one activation's runs."""
+    """Tells callers, queues and telemetry when a run of one active actor has paused or ended."""
 
     def __init__(self, host: RunHost, queueing: Queueing, waiters: Waiters) -> None:
         self._host = host
@@ -69,7 +75,10 @@ class Halting:
         self._waiters = waiters
 
     def announce(self, run: RunRow, *, is_durable: bool) -> None:
-        """Tell the run's callers, telemetry and the run's queue what `write_halt` has written."""
+        """Tell a run's callers, its queue and telemetry that the run has paused or ended, after `write_halt`.
+
+        `is_durable` says whether that change is committed already.
+        """
         if run.status in ENDED:
             self._waiters.tell_end(run, is_durable=is_durable)
             self._host.engine.lister.note_end(self._host.records)

@@ -51,18 +51,18 @@ Work = Callable[[ActorCall], Awaitable[Json]]
 
 
 class RunHost(RunWriter):
-    """One activation of an actor, as its runs use it."""
+    """Gives the runs of one active actor access to that actor's turns, commits and scheduled calls."""
 
     def __init__(self, engine: Engine, cell: Cell, turns: Turns) -> None:
         super().__init__(engine, cell.actor_type, turns.activation, turns.records, RunRows(turns.activation, turns))
         self.cell = cell
         self.loop = cell.loop
         self.turns = turns
-        #: What the rows of outside steps call this process; empty if nodes have no leases. See `runners`.
+        #: The name of this process in the rows of outside steps; empty if nodes have no leases. See `runners`.
         self.runner = engine.runners.own() if cell.epoch else ""
         self.written_effects = WrittenEffects(turns)
         self.contention = Contention(cell.reference, engine.contended)
-        #: They end with the activation.
+        #: Background tasks, which end with the activation.
         self.tasks = Tasks()
         #: The activation has ended, or ends now.
         self.is_closed = False
@@ -90,7 +90,10 @@ class RunHost(RunWriter):
         return get_ident() == self.turns.thread
 
     def arrival(self, call: ActorCall | None) -> int:
-        """Return when a call has reached the actor: before the end of each step that it has waited for or is in."""
+        """Return when a call has reached the actor, in Unix milliseconds.
+
+        The time is shifted so that it lies before the end of each step that the call has waited for, or is part of.
+        """
         if call is not None and call.waits_since:
             waited = max(0, int(1000 * (time.time() - call.waits_since)))
             return self.now() - 1 - waited
@@ -147,7 +150,10 @@ class RunHost(RunWriter):
         return await work(call)
 
     async def save(self, write: Callable[[], None], *, is_durable: bool = False) -> None:
-        """Like `turn`, for a function that reads no rows and never waits. It needs no turn while the actor is idle."""
+        """Call `write`, which must neither read rows nor wait, and commit its changes.
+
+        This takes a turn only if the actor is busy. With `is_durable`, also wait for the commit.
+        """
         turns = self.turns
         is_idle = FAST and self.cell.mailbox.is_idle and not self.before_turn
         if is_idle and turns.commits.is_alive and turns.may_commit_alone() and not turns.commits.is_congested:
@@ -166,7 +172,10 @@ class RunHost(RunWriter):
         await self.turn(in_turn, is_durable=is_durable)
 
     def write_without_turn(self, write: Callable[[], None]) -> None:
-        """Call a function that writes. The caller commits that before anything else gets the actor."""
+        """Call `write` outside a turn, and roll its changes back if it raises.
+
+        The caller must commit the changes before anything else uses the actor.
+        """
         self.is_writing_without_turn = True
         try:
             write()
@@ -190,14 +199,17 @@ class RunHost(RunWriter):
     # ------------------------------------------------------------ scheduled calls, in a turn
 
     def record(self, call: LaterCall | str) -> None:
-        """See `RunWriter`."""
+        """Schedule a call, or cancel the scheduled call with this name, as part of the running turn or write."""
         if self.is_writing_without_turn:
             self.turns.activation.record(call)
         else:
             self.turns.schedule(call)
 
     def schedule_recovery(self, run_id: str, since: int) -> None:
-        """Have a running run go on, if its execution is lost. since: when it began to run."""
+        """Schedule the call that restarts a running run if its execution is lost.
+
+        `since` is when the run began to run.
+        """
         recoveries = self.engine.recoveries
         due = recoveries.due(self.now(), since, self.engine.backlog, may_be_dormant=self.is_on_loop)
         self.schedule(run_call_name(run_id), due, "recover", run_id)
@@ -205,7 +217,10 @@ class RunHost(RunWriter):
     # ------------------------------------------------------------ steps in other processes
 
     def follow_step(self, run: RunRow, row: StepRow, tickets: list[Ticket | None], *, is_cancelled: bool) -> None:
-        """If another process runs a step that ends now, let the run's cleanup and these slots wait for the function."""
+        """Make a run's cleanup and its queue slots wait for a step's function that another process still runs.
+
+        Call this when the step ends early. It does nothing if the step's row names no other process.
+        """
         if self.runner and row.runner not in ("", self.runner):
             key = full_name(run, row.kind, row.name, row.count), row.digest, row.attempts, row.spent
             question = Question(self.reference, run.id, key, is_cancelled=is_cancelled)
@@ -222,12 +237,12 @@ class RunHost(RunWriter):
             cell.lifecycle.retire(has_no_work=True)
 
     def hand_over(self, run_id: str) -> None:
-        """Have a run woken at once, wherever the actor lives next. The actor's last commit saves that."""
+        """Schedule an immediate wake-up of a run, on whichever node has the actor next, in the actor's last commit."""
         with suppress(InvocationFailed):  # the commit has too many calls, so the run waits for its recovery
             self.turns.activation.record(self.wake(run_id, self.now(), is_computed=True))
 
     def keep_written_effects(self) -> None:
-        """Keep the outcomes that may not become durable, because the activation ends."""
+        """As the activation ends, keep in memory the step outcomes whose commit may fail."""
         commits = self.turns.commits
         if commits.is_alive and commits.last is not None and self.cell.is_exclusive():
             when_done(commits.last, self._keep_effects_if_lost)
@@ -242,7 +257,7 @@ class RunHost(RunWriter):
             self.engine.effects.keep(self.cell, effects, has_store_failed=False)
 
     def close(self) -> None:
-        """Give no more turns."""
+        """End the runs' use of this activation: refuse further turns, and cancel the background tasks."""
         self.is_closed = True
         self.keep_written_effects()
         self.before_turn.clear()

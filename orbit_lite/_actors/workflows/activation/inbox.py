@@ -26,10 +26,11 @@ _MAX_COPIES = 200
 
 
 class Inbox:
-    """The signals of one activation.
+    """Sends signals to the runs of one active actor.
 
     Args:
-        on_copy: is awaited with a run's id and a signal's name, in the turn that gives the run its copy.
+        host: the activation.
+        on_copy: is awaited with a run's id and a signal's name, in the turn that gives the run its copy of the signal.
     """
 
     def __init__(self, host: RunHost, on_copy: Callable[[str, str], Awaitable[None]]) -> None:
@@ -61,7 +62,7 @@ class Inbox:
             await self._host.turn(lambda _: self.distribute())
 
     async def distribute(self) -> None:
-        """Give signals of the inbox to their runs, in a turn."""
+        """Copy a batch of signals from the inbox to their runs, and arrange for the next batch. Call it in a turn."""
         host = self._host
         self._emptying.clear()
         if not host.rows.inbox:
@@ -76,5 +77,5 @@ class Inbox:
             host.unschedule(_CALL_NAME)
 
     def close(self) -> None:
-        """Tell no more runs. This ends a reference cycle, so that the activation is freed at once."""
+        """Drop the callback `on_copy`. This breaks a reference cycle, so that the activation is freed at once."""
         self._on_copy = None

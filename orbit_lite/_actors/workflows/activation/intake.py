@@ -34,9 +34,10 @@ def is_upkeep(call: ActorCall) -> bool:
 
 
 class Intake:
-    """The lines of one actor system: one for the launches of each actor type, and one for all upkeep.
+    """Slows down new launches and upkeep calls (recover, wake, expire) while an actor system is busy.
 
-    A further run lengthens the backlog of its own type, so only that backlog holds its launch back.
+    The launches of each actor type wait in their own line, and all upkeep calls share one line. A new run lengthens
+    only the backlog of its own type, so only that backlog delays its launch.
 
     Args:
         backlog: returns how many steps and calls wait in memory.
@@ -52,7 +53,11 @@ class Intake:
         self._upkeep = PacedLine(self._upkeep_rounds, may_group=lambda: backlog() < _LONG_BACKLOG)
 
     def delays_launch(self, call: ActorCall) -> bool:
-        """Return whether a launch must wait. Accepted work needs its launches to end, and a transaction holds locks."""
+        """Return whether a launch must wait because the node is busy.
+
+        Two kinds never wait: a launch from work that is already accepted, which needs the launch to finish, and a
+        launch in a transaction, which holds locks.
+        """
         if call.is_accepted or call.transaction is not None or is_from_accepted_work(call.id):
             return False
         actor_type = call.reference.addressable_type
@@ -62,7 +67,11 @@ class Intake:
         return self._launch_rounds(actor_type) > 0
 
     async def admit_launch(self, call: ActorCall) -> None:
-        """Let a launch wait for at most half of its time. Raises OrbitError: it is not executed."""
+        """Delay a launch while the node is busy, for at most half of its remaining time.
+
+        Raises:
+            OrbitError: the launch was not executed.
+        """
         actor_type = call.reference.addressable_type
         if actor_type not in self._launches:
             self._launches[actor_type] = PacedLine(partial(self._launch_rounds, actor_type))
@@ -74,7 +83,11 @@ class Intake:
             raise OverloadedError(f"{call} was not executed: {backlog} steps and calls of its type wait on its node")
 
     async def admit_upkeep(self, call: ActorCall) -> None:
-        """Let a call for which `is_upkeep` holds wait. Raises OrbitError: it is not executed."""
+        """Delay a call that recovers, wakes or deletes a run, while the node is busy.
+
+        Raises:
+            OrbitError: the call was not executed.
+        """
         await self._upkeep.wait(call)
 
     def _is_busy(self, backlog: int) -> bool:

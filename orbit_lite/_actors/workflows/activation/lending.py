@@ -32,7 +32,10 @@ _MAX_OFFER_PAUSE: Final = 60.0
 
 
 async def next_ancestor(records: Records, run: RunRow) -> RunRow | None:
-    """Return the claim inside which a run was started, if that still exists, or else the run's parent."""
+    """Read the row above a run: the queued call (claim) inside which it was started, or else its parent.
+
+    Return None if the run has no parent.
+    """
     if run.parent is None:
         return None
     actor = actor_from_text(run.parent.actor)
@@ -50,12 +53,15 @@ async def nearest_ticket(records: Records, run: RunRow | None, queue: str) -> Ti
 
 
 def lender_in(ticket: Ticket) -> str:
-    """Return the `Ticket.lender` for a run below this ticket. A run without a slot passes its own lender on."""
+    """Return the uid that a descendant of this ticket's run names as its lender, whose slot it may share.
+
+    That is the run's own uid, or the run's lender if the run has no slot.
+    """
     return ticket.uid or ticket.lender
 
 
 async def lend(host: RunHost, waiter: RunRow | None, actor: AddressableReference, run_id: str, key: str = "") -> None:
-    """Let a run and its descendants share the slots of a waiter that is not the run's parent."""
+    """Offer the queue slots of `waiter` to a run that it awaits but has not started, and to that run's descendants."""
     family = [(actor, run_id, key)]
     for member in family:  # the list grows
         run = await saved_run(host.records, *member)
@@ -71,7 +77,10 @@ async def lend(host: RunHost, waiter: RunRow | None, actor: AddressableReference
 
 
 def keep_lending(host: RunHost, waiter: RunRow, awaited: Awaited) -> Future[None]:
-    """Repeat `lend` for what a step awaits, until the result is cancelled. Any thread may call this."""
+    """Repeatedly offer a run's queue slots to the run that its step awaits, until the future is cancelled.
+
+    Any thread may call this.
+    """
 
     async def repeat() -> None:
         pause = _FIRST_OFFER if isinstance(awaited, tuple) else _FIRST_OFFER_BY_CALL

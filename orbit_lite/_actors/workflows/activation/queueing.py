@@ -44,7 +44,10 @@ def _start_time(placement: Placement, now: int) -> int:
 
 
 async def give_ticket(host: RunWriter, run: RunRow, queue: str, placement: Placement | None, *, is_new: bool) -> Ticket:
-    """Make a run queued, and return its new ticket; see `Queueing.enter`. Raises OrbitError."""
+    """Set a run's status to "queued", and return its new queue ticket. Raises OrbitError.
+
+    This saves no row. `Queueing.enter` describes the arguments.
+    """
     earlier = run.ticket
     run.ticket = None
     checked = place_of(placement.get("queue_key"), placement.get("priority")) if placement else {}
@@ -69,13 +72,16 @@ async def give_ticket(host: RunWriter, run: RunRow, queue: str, placement: Place
 
 
 def schedule_check(host: RunWriter, ticket: Ticket, unsent: int = 0) -> None:
-    """Have a queued run woken, in case its report gets no answer. unsent: the actor's reports that go first."""
+    """Schedule a wake-up of a queued run, in case the queue never answers the report of its ticket.
+
+    `unsent` is the number of the actor's reports that are sent first, which lengthens the delay.
+    """
     ahead = unsent + host.engine.batcher.unanswered(ticket.queue)
     host.schedule_look(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
 
 
 class Queueing:
-    """The tickets of one activation's runs.
+    """Puts the runs of one active actor into their queues, and takes them out.
 
     Unless a method says otherwise, it runs in a turn, and may raise OrbitError.
     """
@@ -93,10 +99,12 @@ class Queueing:
     # ------------------------------------------------------------ entering and leaving
 
     async def enter(self, run: RunRow, placement: Placement | None = None, *, is_new: bool = False) -> bool:
-        """Give a run a new ticket, and return False if it needs none. The caller saves the run's row.
+        """Put a run into its workflow's queue, or return False if there is no queue. The caller saves the run's row.
 
         Args:
-            placement: what it lacks comes from the run's earlier ticket, or else from that of its lender.
+            run: the run.
+            placement: the queue key and priority. Missing values come from the run's earlier ticket, or else from its
+                nearest ancestor in the queue.
             is_new: the run has never begun.
         """
         queue = self.queue_name(run)
@@ -109,7 +117,7 @@ class Queueing:
         return True
 
     def delay(self, run: RunRow, placement: Placement) -> bool:
-        """Let a new run wait for the time of its start, and return False if that has come. The caller saves the row."""
+        """Delay a new run until its start time, or return False if that has come. The caller saves the row."""
         host = self._host
         due = _start_time(placement, run.created)
         if due <= run.created:
@@ -123,11 +131,11 @@ class Queueing:
         return True
 
     def schedule_check(self, ticket: Ticket) -> None:
-        """Have a queued run woken, in case its report gets no answer."""
+        """Schedule a wake-up of a queued run, in case the queue never answers the report of its ticket."""
         schedule_check(self._host, ticket, len(self.reports))
 
     def leave(self, run: RunRow, ticket: Ticket) -> None:
-        """Let a run clean up without a slot, since a cancellation must not wait for a slot."""
+        """Take a cancelled run out of its queue, so that it can clean up without waiting for a slot."""
         self.reports.add(ticket)
         if run.status is RunState.QUEUED:
             run.advance(RunEvent.DEQUEUE)
@@ -135,7 +143,7 @@ class Queueing:
         self._host.rows.save(run)
 
     async def requeue_if_lost(self, run: RunRow) -> bool:
-        """Queue a run that wakes without its slot, as after a restore. Return whether the run must wait."""
+        """Queue a run again if its queue has lost its slot, as after a restore. Return whether the run must wait."""
         host = self._host
         ticket = run.ticket
         if ticket is None or not ticket.id or await holds_slot(host.records, ticket):
@@ -147,7 +155,7 @@ class Queueing:
         return run.status is RunState.QUEUED
 
     async def problem(self, run: RunRow) -> str:
-        """Return why a queued run of any actor may never begin by itself, if so. This needs no turn."""
+        """Return a message on why a queued run may never begin, or "". It takes any actor's run, and needs no turn."""
         host = self._host
         ticket = run.ticket
         if ticket is None:
@@ -171,7 +179,7 @@ class Queueing:
     # ------------------------------------------------------------ claims; see `execution.claims`
 
     def grant_claim(self, claim: RunRow) -> None:
-        """Save that a claim has its slot, and tell its run."""
+        """Save that a claim (a run's call of a queued workflow) has its slot, and signal that to the run."""
         if claim.status is RunState.QUEUED:
             claim.advance(RunEvent.DEQUEUE)
         claim.advance(RunEvent.WAIT)
@@ -198,7 +206,7 @@ class Queueing:
         return len(unused) > _MAX_DROPS_PER_TURN
 
     async def drop_claims_if_halted(self, run_id: str) -> None:
-        """Drop all claims of a run, unless the run has been resumed or retried meanwhile."""
+        """Drop all claims of a paused or ended run, unless it has been resumed or retried meanwhile."""
         run = await self._host.rows.run(run_id)
         if run is not None and run.status not in UNDER_WAY and await self.drop_claims(run):
             self._host.drop_claims_soon(run)

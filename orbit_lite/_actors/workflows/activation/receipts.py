@@ -29,7 +29,7 @@ _NAME: Final = "workflow receipt "
 
 
 def receipt_name(run: RunRow, row: StepRow) -> str:
-    """Return the name of the scheduled call that stands for a row."""
+    """Return the name of the receipt: the scheduled call that carries a step's row while the actor is busy."""
     return f"{_NAME}{run.uid} {row.number}"
 
 
@@ -38,7 +38,7 @@ def _uid_in(name: str) -> str:
 
 
 class Receipts:
-    """The receipts of one activation."""
+    """Saves and finds the receipts of one activation: scheduled calls that carry steps' rows for a busy actor."""
 
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
@@ -48,14 +48,14 @@ class Receipts:
         self._uids_with_receipts: set[str] | None = None
 
     async def commit(self, run: RunRow, row: StepRow, changes: ChangeSet) -> None:
-        """Commit changes with a receipt. Raises as `Records.commit` does."""
+        """Commit a step's changes together with a receipt that carries its row. Raises as `Records.commit` does."""
         actor = self._turns.activation.actor
         due = self._turns.records.now() + _DELAY
         receipt = LaterCall(receipt_name(run, row), actor, WORKFLOW, receipt_text(run.id, row), due)
         await self.commit_call(receipt, changes)
 
     async def commit_call(self, call: LaterCall, changes: ChangeSet) -> None:
-        """Commit changes with a scheduled call of the actor, without a turn."""
+        """Commit `changes` together with a new scheduled call of this actor, without waiting for the actor's turn."""
         records = self._turns.records
         activation = self._turns.activation
         epoch = activation.epoch
@@ -80,7 +80,7 @@ class Receipts:
                 version = max(saved.version, activation.version)
 
     async def left_by(self, run: RunRow) -> list[StepRow]:
-        """Return the rows for which earlier executions of a run have left receipts. Raises OrbitError."""
+        """Return the step rows in the receipts that earlier executions of a run have left. Raises OrbitError."""
         in_doubt = [transaction for transaction, uid in self.open.items() if uid == run.uid]
         if not in_doubt and self._uids_with_receipts is not None and run.uid not in self._uids_with_receipts:
             return []

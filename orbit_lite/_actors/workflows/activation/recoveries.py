@@ -1,10 +1,12 @@
-"""Chooses when the recovery of a running run is due, so that recoveries cost a node the same however many runs it has.
+"""Chooses when a running run's recovery is due, so that recoveries cost a node the same however many runs it has.
 
-While an actor system has few executions, a recovery is due in a few seconds. If it finds its execution at work, it is
-scheduled again. With more executions, a recovery is a *mark*: it never falls due by itself, and its time stands for the
-actor system that has the execution. `control.lost_runs` fires the marks whose executions are gone.
+A recovery is the scheduled call that restarts a run whose execution is lost. While an actor system has few executions,
+a recovery is due in a few seconds. If it finds its execution at work, it is scheduled again. With more executions, a
+recovery is *dormant*: it never falls due by itself, and its time stands for the actor system that has the execution.
+`control.lost_runs` fires the dormant recoveries whose executions are gone.
 
-A timed recovery also wakes its execution. No code may rely on that: the nox session `marks` runs the tests without it.
+A timed recovery also wakes its execution. No code may rely on that: the nox session `dormant` runs the tests without
+timed recoveries.
 """
 
 from __future__ import annotations
@@ -18,31 +20,33 @@ from typing import Final
 from orbit_lite.model import AddressableReference, NodeId
 from orbit_lite.model.records import RUNNING_RUN_DUES
 
-#: With more executions than this, recoveries are marks.
+#: With more executions than this, recoveries are dormant.
 _MAX_TIMED: Final = 16
 #: Milliseconds until a timed recovery, at least. It is due after half of the time that the run has run.
 _MIN_DELAY: Final = 2_000
 #: And at most.
 _MAX_DELAY: Final = 15_000
-#: Least milliseconds for each step in the backlog. This matters only while marks are not possible, as in an upgrade.
+#: Least milliseconds for each step in the backlog. This matters only while recoveries cannot be dormant, as in an
+#: upgrade.
 _DELAY_PER_WAITING_STEP: Final = 50
 
 
 def dormant_time(shard: NodeId) -> int:
-    """Return the time of the marks of a node's shard."""
+    """Return the due time, never reached, that identifies the dormant recoveries of a node's shard."""
     return RUNNING_RUN_DUES[crc32(str(shard).encode())]
 
 
 class Recoveries:
-    """The executions of one actor system, and the times of their recoveries."""
+    """Tracks which runs execute in one actor system, and chooses the due times of their recovery calls."""
 
     def __init__(self, shard: NodeId) -> None:
         self.dormant_time = dormant_time(shard)
-        #: Returns whether others would fire the marks after this node's death. A node replaces it before it starts.
+        #: Returns whether other nodes would fire the dormant recoveries after this node's death. A node replaces it
+        #: before it starts.
         self.may_be_dormant: Callable[[], bool] = lambda: False
-        #: Set whenever a turn writes a mark.
+        #: Set whenever a turn writes a dormant recovery.
         self.dormant_written = asyncio.Event()
-        #: Whether an execution has failed since the last comparison of the marks began.
+        #: Whether an execution has failed since the last check of the dormant recoveries began.
         self.has_loss = False
         #: By actor and run id. A run's next execution may begin before its last execution has ended.
         self._executions = Counter[tuple[AddressableReference, str]]()
@@ -68,12 +72,13 @@ class Recoveries:
         return (actor, run_id) in self._executions
 
     def due(self, now: int, since: int, backlog: int, *, may_be_dormant: bool) -> int:
-        """Return the time of a run's next recovery.
+        """Return the due time for a run's next recovery call: a few seconds ahead, or the shard's dormant time.
 
         Args:
+            now: the current time, in Unix milliseconds.
             since: when the run began to run.
             backlog: how many steps wait in memory.
-            may_mark: False on another thread than the loop's.
+            may_be_dormant: must be False on any thread but the event loop's.
         """
         delay = max(min((now - since) // 2, _MAX_DELAY), _MIN_DELAY)
         if len(self._executions) <= _MAX_TIMED:

@@ -24,9 +24,9 @@ from orbit_lite._actors.workflows.activation.host import RunHost
 from orbit_lite._actors.workflows.activation.writer import RunWriter
 from orbit_lite._values.methods import Method
 
-#: Milliseconds after which a run that has neither begun nor got its mark is reported again.
+#: Milliseconds after which a run that has neither begun nor got its waiting flag is reported again.
 REPORT_TIMEOUT: Final = 10_000
-#: Least milliseconds until a mark falls due while release 0.2.0, which has no audit, may come back.
+#: Least milliseconds until a waiting flag falls due while release 0.2.0, which has no audit, may come back.
 _MIN_FLAG_DELAY: Final = 60_000
 
 
@@ -36,7 +36,10 @@ def workflow_of(host: RunHost, run: RunRow) -> Method | None:
 
 
 def waiting_flag_due(host: RunWriter, workflow: Method, ticket: Ticket, wait: Wait) -> int:
-    """Return the time of the mark that a run gets after its queue's answer; 0 if it gets none."""
+    """Return the due time of the waiting flag for a run whose queue has answered `wait`; 0 for no flag.
+
+    A waiting flag is the dormant scheduled call of a run that waits for long; see `queues.audit`.
+    """
     if wait is not Wait.LONG and (wait is not Wait.SHORT or host.now() - ticket.since < REPORT_TIMEOUT):
         return 0
     if host.engine.has_receipts():
@@ -46,13 +49,17 @@ def waiting_flag_due(host: RunWriter, workflow: Method, ticket: Ticket, wait: Wa
 
 @dataclass(eq=False, slots=True)
 class _Report:
-    """One request for a report. has_begun: the ticket's run has got its slot since."""
+    """A pending request to report a ticket's state to its queue.
+
+    Attributes:
+        has_begun: the ticket's run has got its slot since the request.
+    """
 
     has_begun: bool = False
 
 
 class Reports:
-    """The reports of one activation."""
+    """Tells queues, in the background, the saved state of the tickets of one active actor's runs."""
 
     def __init__(self, host: RunHost) -> None:
         self._host = host
@@ -66,7 +73,10 @@ class Reports:
         return len(self._open)
 
     def add(self, ticket: Ticket) -> None:
-        """Report on a ticket, once the running turn is saved or rolled back. Any thread may call this."""
+        """Report a ticket's state to its queue, once the running turn is saved or rolled back.
+
+        Any thread may call this.
+        """
         host = self._host
         if not host.is_on_loop:
             host.loop.call_soon_threadsafe(self.add, ticket, context=Context())
@@ -80,12 +90,12 @@ class Reports:
         return ticket in self._open and not self._open[ticket].has_begun
 
     def note_begun(self, ticket: Ticket) -> None:
-        """Note that a ticket's run has got its slot, so that it gets no mark."""
+        """Record that a ticket's run has got its slot, so that the run gets no waiting flag."""
         if ticket in self._open:
             self._open[ticket].has_begun = True
 
     def threads_of(self, ticket: Ticket) -> list[asyncio.Future[None]]:
-        """Return the ends of the functions that still work in a ticket's slot, here or in another process."""
+        """Return a future for each step function that still runs in a ticket's slot, here or in another process."""
         ticket_id = ticket.id
         if not ticket_id:
             return []
@@ -126,7 +136,11 @@ class Reports:
             self._host.deactivate_if_unused()
 
     async def _send(self, batch: Mapping[Ticket, _Report]) -> bool:
-        """Report on some tickets, and mark the runs that must wait for long. Return whether a run will begin soon."""
+        """Report a batch of tickets to their queues, and give waiting flags to the runs that must wait for long.
+
+        Returns:
+            Whether any of the runs is expected to begin soon.
+        """
         host = self._host
         answers = {}
         for ticket, run in (await self._saved_runs(batch)).items():

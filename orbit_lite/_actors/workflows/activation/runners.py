@@ -26,16 +26,18 @@ _MAX_TICK: Final = 1.0
 #: Ticks for which a runner holds a question while the function runs.
 _HOLD_TICKS: Final = 4
 
-#: See `Ledger.attempt_of`.
+#: Identifies an attempt at a step: the step's full name, its arguments' digest, `attempts` and `spent`. See
+#: `Ledger.attempt_of`.
 AttemptKey = tuple[str, str, int, int]
 
 
 class Question(NamedTuple):
-    """What a home asks a runner.
+    """A request for a step's outcome, from the actor's node to the process that has begun the step (its runner).
 
     Attributes:
-        life: the `Runners.life` of the runner that is meant.
-        hold: seconds for which the answer may wait for the function's end.
+        key: identifies the attempt at the step.
+        incarnation: the `Runners.incarnation` of the process that is meant.
+        hold: the seconds for which the runner may delay its answer, to wait for the function's end.
         is_cancelled: the run's code no longer waits for the step.
     """
 
@@ -48,7 +50,10 @@ class Question(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What a runner says of an attempt. It knows none unless that runs, has a `result` or has a `problem`."""
+    """The status or outcome of an attempt at a step, as the process that has begun it reports it.
+
+    If `is_running`, `result` and `problem` are all empty, that process does not know the attempt.
+    """
 
     is_running: bool = False
     #: See `KeptEffects.has_lost_lease`.
@@ -68,7 +73,7 @@ class Report(NamedTuple):
 
 
 class OtherRunners(Protocol):
-    """The way to the other processes of the cluster."""
+    """The network interface by which a process asks other processes about the steps that they run."""
 
     def own_address(self) -> str:
         """Return the text by which the others find this process; empty if it is not known yet."""
@@ -81,7 +86,10 @@ class OtherRunners(Protocol):
 
 
 class Runners:
-    """This process as a runner, and its questions to the others. A node sets `others` and `patience`."""
+    """Names this process in the rows of its steps, and asks other processes about the steps that they have begun.
+
+    A node sets `others` and `patience`.
+    """
 
     def __init__(self) -> None:
         self.others: OtherRunners | None = None
@@ -95,7 +103,7 @@ class Runners:
         self._own = ""
 
     def own(self) -> str:
-        """Return this process, as a step's row names it; empty if nobody could ask it."""
+        """Return the name of this process for a step's row, or "" if no other process could reach it."""
         if not self._own and self.others is not None:
             address = self.others.own_address()
             self._own = address and f"{self.incarnation} {address}"
@@ -103,16 +111,16 @@ class Runners:
 
     @property
     def tick(self) -> float:
-        """The seconds in which silence is counted."""
+        """The interval, in seconds, at which another process's silence is measured."""
         return min(self.patience / _TICKS, _MAX_TICK)
 
     @property
     def hold(self) -> float:
-        """The `Question.hold` of a home that knows that the function runs."""
+        """The seconds for which a runner may delay its answer while a step's function runs; see `Question.hold`."""
         return _HOLD_TICKS * self.tick
 
     async def ask(self, runner: str, question: Question) -> Report:
-        """Return what a runner says. A runner that is gone, or silent for too long, knows nothing."""
+        """Ask the process `runner` about a step. Return an empty Report if it is gone, or silent for too long."""
         others = self.others
         if others is None:
             return Report()
@@ -125,14 +133,18 @@ class Runners:
         return Report()
 
     async def outcome(self, runner: str, question: Question) -> Report:
-        """Like `ask`, but wait while the function runs."""
+        """Ask the process `runner` about a step until the function no longer runs, and return the last Report."""
         while True:
             report = await self.ask(runner, question._replace(hold=self.hold))
             if not report.is_running:
                 return report
 
     def follow(self, runner: str, question: Question, owners: list[str]) -> None:
-        """List a function in `late` until it has ended, because its step ends first. owners: its keys there."""
+        """Track a step's function that still runs in another process after the step has ended.
+
+        Until the function ends, `late` lists a task under each key in `owners`: the uids of runs and the ids of
+        tickets.
+        """
 
         async def wait() -> None:
             try:
@@ -173,6 +185,6 @@ class Runners:
             task.cancel()
 
     def close(self) -> None:
-        """Wait for no more functions."""
+        """Cancel the tasks that wait for functions in other processes."""
         for task in self._tasks.running:
             task.cancel()

@@ -1,4 +1,4 @@
-"""The parts of this package, for one activation."""
+"""Bundles this package's helper objects, so that an activation can pass them around as one value."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from orbit_lite._actors.workflows.activation.waiters import Waiters
 
 @dataclass(slots=True)
 class Services:
-    """What the runs of one active actor share. `control.actor_runs` assembles it."""
+    """The helper objects that all runs of one active actor share. `control.actor_runs` creates them."""
 
     host: RunHost
     inbox: Inbox

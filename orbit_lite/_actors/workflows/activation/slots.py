@@ -1,7 +1,8 @@
-"""The slots that one attempt at a step holds: for a turn of its own actor, and for the actors that it locks.
+"""Limits how many steps use an actor at once. A step needs a slot for its own actor, and for each actor it locks.
 
-Nobody knows in advance whom a transaction calls. If it comes to an actor without a free slot, it yields, waits for one
-without any lock, and runs again. That happens once, so it never waits for one such slot while it has another.
+Nobody knows in advance which actors a transaction calls. If it calls an actor without a free slot, it aborts, waits for
+a slot without holding any lock, and runs again. That happens only once, so it never waits for one such slot while it
+holds another.
 """
 
 from __future__ import annotations
@@ -14,7 +15,15 @@ from orbit_lite.model import AddressableReference
 
 @dataclass(eq=False, slots=True)
 class Slots:
-    """since: when the step was asked for. wanted: the actor for which it must wait next. `leave` must follow."""
+    """The admission slots that one attempt at a step holds. The attempt must end with `leave`.
+
+    Attributes:
+        turns: admits the steps that need a turn of their own actor.
+        locks: admits the steps that lock another actor.
+        own: the run's actor.
+        since: when the code has requested the step.
+        wanted: the other actor for whose slot the step must wait next, if any.
+    """
 
     turns: Admission
     locks: Admission
@@ -25,7 +34,7 @@ class Slots:
     _callees: list[AddressableReference] = field(default_factory=list)
 
     async def enter(self) -> None:
-        """Wait for a slot of the wanted actor, or else of the own one. Raises OverloadedError."""
+        """Wait for a slot of the actor in `wanted`, or else of the run's own actor. Raises OverloadedError."""
         if (wanted := self.wanted) is None:
             await self.turns.enter(self.own, self, self.since)
             return
@@ -34,7 +43,11 @@ class Slots:
         await self.locks.enter(wanted, self, self.since)
 
     def may_call(self, actor: AddressableReference) -> bool:
-        """See `LocalRun.may_call`."""
+        """Try to take a slot of an actor that the step's transaction calls, and return whether the call may proceed.
+
+        False means that the transaction must abort and wait for the slot. After one such wait, calls proceed without a
+        slot. See `LocalRun.may_call`.
+        """
         if self.locks.try_enter(actor, self):
             self._callees.append(actor)
         elif not self._has_waited:

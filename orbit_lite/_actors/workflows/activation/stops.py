@@ -31,11 +31,11 @@ _RETRY_PAUSE: Final = 0.5
 
 
 class Stops:
-    """The saved stops of one activation.
+    """Saves cancellations and terminations (*stops*) while an actor is busy, and applies them once it is free.
 
     Args:
-        apply: gives a stop its effect, in a turn.
-        notify: gets the id of a run whose stop has come, or was applied.
+        apply: carries a stop out, in a turn.
+        notify: is called with a run's id when its stop has arrived, and when it was applied.
     """
 
     def __init__(
@@ -51,21 +51,22 @@ class Stops:
         self._notify = notify
         #: By run, the stops that wait for a turn.
         self.pending: dict[str, Stop] = {}
-        #: By run, the cancellations that wait for the step which they have passed in an earlier activation.
+        #: By run, the cancellations from an earlier activation. Each waits for the step that held the actor when it was
+        #: saved.
         self.inherited: dict[str, Stop] = {}
         host.open_work.append(self.pending)
 
     def of_run(self, run_id: str) -> Stop | None:
-        """Return the stop of a run that has no effect yet."""
+        """Return a run's cancellation or termination that has not been applied yet, or None."""
         return self.pending.get(run_id) or self.inherited.get(run_id)
 
     def call_for(self, stop: Stop) -> LaterCall:
-        """Return the scheduled call that stands for a stop."""
+        """Return the scheduled call in whose form a cancellation or termination is saved."""
         host = self._host
         return LaterCall(_NAME + stop.run_id, host.reference, WORKFLOW, saved_stop_text(stop), host.now() + _DELAY)
 
     async def save(self, stop: Stop) -> None:
-        """Save a stop without a turn. Raises OrbitError."""
+        """Save a cancellation or termination without waiting for the run's actor. Raises OrbitError."""
         earlier = self.of_run(stop.run_id)
         if stop.action is Action.CANCEL and earlier is not None:
             stop = earlier
@@ -75,7 +76,10 @@ class Stops:
         await self._receipts.commit_call(self.call_for(stop), ChangeSet(()))
 
     async def load(self, run_id: str) -> Stop | None:
-        """Take up the stop that an earlier activation has saved for a run, in a turn. Raises OrbitError."""
+        """Load and return a run's unapplied stop, which an earlier activation may have saved, or return None.
+
+        Call it in a turn. Raises OrbitError.
+        """
         host = self._host
         read_calls = partial(host.records.recorded, host.reference, _NAME + run_id)
         if run_id not in self.pending and await read_calls():
@@ -91,7 +95,7 @@ class Stops:
         return self.of_run(run_id)
 
     def apply_soon(self, stop: Stop) -> None:
-        """Exchange a stop's scheduled call for its effect, in a later turn."""
+        """Apply a saved cancellation or termination in a later turn, which also deletes its scheduled call."""
         host = self._host
         has_task = stop.run_id in self.pending
         self.pending[stop.run_id] = stop

@@ -1,4 +1,7 @@
-"""Lets the runs that may have ended their nodes go on one at a time, so that only the guilty run is lost again."""
+"""Finds the run that crashes its node, by letting the suspected runs execute one at a time.
+
+Then only the guilty run is lost again.
+"""
 
 from __future__ import annotations
 
@@ -15,24 +18,27 @@ _TIME_TO_SAVE: Final = 1.0
 
 
 class Suspects:
-    """The line of suspected executions in one actor system. The first has its turn."""
+    """The waiting line of one actor system's runs that may have crashed a node. Only the first may execute."""
 
     def __init__(self) -> None:
         self._line: OrderedDict[object, Callable[[], None]] = OrderedDict()
         self._timer: asyncio.TimerHandle | None = None
 
     def enter(self, suspect: object, on_turn: Callable[[], None]) -> None:
-        """Put a suspect in line, unless it is there. `leave` must follow."""
+        """Put a suspect in line, unless it is there, and call `on_turn` once it is first. `leave` must follow."""
         self._line[suspect] = on_turn
         if self._timer is None:
             self._begin_turn()
 
     def must_wait(self, suspect: object) -> bool:
-        """Return whether it is in line behind another suspect."""
+        """Return whether a suspect is in line behind another suspect."""
         return suspect in self._line and next(iter(self._line)) is not suspect
 
     def clear(self, suspect: object) -> None:
-        """End a suspect's turn soon, because a step of it has ended. If the next is guilty, that step must be saved."""
+        """Take a suspect out of line after a short delay, because one of its steps has ended without a crash.
+
+        The delay lets that step be saved before the next suspect can crash the node.
+        """
         if suspect in self._line:
             asyncio.get_running_loop().call_later(_TIME_TO_SAVE, self.leave, suspect, context=Context())
 

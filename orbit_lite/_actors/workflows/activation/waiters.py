@@ -11,13 +11,13 @@ from orbit_lite._actors.workflows.activation.host import RunHost
 
 
 def give_answer(answer: LateAnswer, view: RunView | None = None) -> None:
-    """End the wait of a caller. Without a view, the caller asks again."""
+    """Complete a waiting caller's future, unless it is done. Without a `view`, the caller has to ask again."""
     if not answer.done():
         answer.set_result(view)
 
 
 class Waiters:
-    """The waiting callers of one activation."""
+    """The callers that wait for the end of a run of one active actor."""
 
     def __init__(self, host: RunHost) -> None:
         self._host = host
@@ -40,12 +40,12 @@ class Waiters:
         call.awaited = run_id
 
     def tell_end(self, run: RunRow, *, is_durable: bool) -> None:
-        """Answer the callers of a run that has ended. Until that is durable, they ask again."""
+        """Answer the callers that wait for a run that has ended. If the end is not durable yet, they must ask again."""
         for answer in self.by_run.get(run.id, ()):
             give_answer(answer, run.view() if is_durable else None)
 
     def release(self) -> None:
-        """Have all callers ask again."""
+        """End the wait of all callers without a result, so that they ask again."""
         for answers in self.by_run.values():
             for answer in answers:
                 give_answer(answer)

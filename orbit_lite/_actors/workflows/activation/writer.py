@@ -1,4 +1,4 @@
-"""What changes the runs of an actor, with or without an activation: its rows, and its scheduled calls."""
+"""Writes an actor's run rows and their scheduled calls, whether or not the actor is active."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from orbit_lite.model.records import COMPUTED
 
 
 class RunWriter:
-    """Collects changes in `activation`. Its owner commits them: a turn for a `RunHost`, or else `control`."""
+    """Buffers changes to one actor's runs and their scheduled calls in `activation`.
+
+    It commits nothing itself. For a `RunHost` a turn commits the changes; otherwise the code in `control` does.
+    """
 
     def __init__(
         self, engine: Engine, actor_type: ActorDefinition, activation: Activation, records: Records, rows: RunRows
@@ -41,14 +44,14 @@ class RunWriter:
         self.record(LaterCall(name, to or self.reference, WORKFLOW, render_arguments(arguments), due))
 
     def schedule_wake(self, run_id: str, due: int) -> None:
-        """Have a run woken at a time, or never if that is 0."""
+        """Schedule a run's wake-up call for a time. With 0, cancel the run's scheduled call."""
         if due:
             self.record(self.wake(run_id, due))
         else:
             self.unschedule(run_call_name(run_id))
 
     def schedule_look(self, run_id: str, due: int) -> None:
-        """Like `schedule_wake`, for a time that the library has chosen. It moves if the clock is set back."""
+        """Schedule a run's wake-up for a time that the library has chosen. It moves if the clock is set back."""
         self.record(self.wake(run_id, due, is_computed=True))
 
     def wake(self, run_id: str, due: int, *, is_computed: bool = False) -> LaterCall:
@@ -57,9 +60,9 @@ class RunWriter:
         return LaterCall(run_call_name(run_id), self.reference, WORKFLOW, arguments, due)
 
     def schedule_expiry(self, run_id: str, due: int) -> None:
-        """Have an ended run deleted."""
+        """Schedule the deletion of an ended run."""
         self.schedule(run_call_name(run_id), due, "expire", run_id)
 
     def drop_claims_soon(self, run: RunRow) -> None:
-        """Have the claims of a run dropped, if it is still paused or ended by then."""
+        """Schedule a call that frees the queue slots (claims) of a run's calls, if the run is then still halted."""
         self.schedule(f"claims of {run.uid}", self.now(), "claims", run.id)

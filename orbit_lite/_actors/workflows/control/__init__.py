@@ -13,6 +13,6 @@ stopping        lets a stop reach all descendants
 scheduler       times the schedules on each node; `schedules` is the side of their actors
 deploys         wakes the paused runs that other code may fit
 strays          answers for the steps whose actors have left this process
-lost_runs       fires the marks of running runs whose executions are gone
+lost_runs       fires the dormant recoveries of runs whose executions are gone
 delays          says whether load delays a run
 """

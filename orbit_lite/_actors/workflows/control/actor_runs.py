@@ -23,7 +23,7 @@ from orbit_lite._actors.workflows.messages import Stop
 
 
 class ActorRuns(Attachment):
-    """The runs of one activation."""
+    """The workflow engine of one active actor: its shared services, executions and request handlers."""
 
     def __init__(self, engine: Engine, cell: Cell, turns: Turns) -> None:
         host = RunHost(engine, cell, turns)
@@ -58,5 +58,5 @@ class ActorRuns(Attachment):
 
 
 def runs_in(cell: Cell) -> ActorRuns | None:
-    """Return the runs of an actor, if it is active and has used them."""
+    """Return the workflow engine of an actor, or None unless the actor is active and has used workflows."""
     return None if cell.durable is None else cast("ActorRuns | None", cell.durable.turns.attachment)

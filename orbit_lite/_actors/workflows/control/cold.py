@@ -5,7 +5,7 @@
     wait long in its queue   the class           answer to this call. So it disturbs no activation, and counts once.
     a question about a run   the same            The store confirms afterwards that the record which was read is the
     that has ended                               latest, and durable. An ended run may be retried, replaced or deleted.
-    the expiry of a run      the actor's home    A claim, as for an activation, refuses late commits of earlier lives.
+    the expiry of a run      the actor's home    It claims the actor, so late commits of earlier activations fail.
 
 All three use the rows and rules of an activation, through a `RunWriter`. Whatever is unusual, and every error that has
 changed nothing, is left to an activation. So the guess that a wait will be long decides only the cost. A class with
@@ -62,7 +62,7 @@ _PLAIN_OPTIONS: Final = frozenset({"queue_key", "priority", "rerun"})
 
 
 class ColdCalls:
-    """The calls that one actor system serves without an activation."""
+    """Serves launches, questions about ended runs, and expiries without activating the run's actor."""
 
     def __init__(self, engine: Engine, shared: Surroundings) -> None:
         self._engine = engine
@@ -87,7 +87,10 @@ class ColdCalls:
         return RunWriter(self._engine, actor_type, activation, self._records, RunRows(activation, self._records))
 
     async def answer(self, call: ActorCall) -> RunView | None:
-        """Serve a call whose actor has no cell here. Return None if it needs an activation. Raises OrbitError."""
+        """Serve a call for an actor that is not in memory here, or return None if it needs an activation.
+
+        Raises OrbitError.
+        """
         name, _, operation = call.method.partition("$")
         if operation not in ("start", "status", "wait"):
             return None
@@ -155,7 +158,7 @@ class ColdCalls:
         return queue.name if queue is not None and queue.name in self._engine.batcher.long_queues else None
 
     async def _launch_in_order(self, call: ActorCall, actor_type: ActorDefinition, workflow: Method) -> RunView | None:
-        """Launch a run. Later launches on its actor wait, as they would in its mailbox."""
+        """Launch a run without an activation. Later launches on the same actor wait, as they would in its mailbox."""
         actor = call.reference
         if actor in self._launches:
             return await _attempt(call, asyncio.shield(self._launches[actor]))
@@ -198,7 +201,10 @@ class ColdCalls:
     # ------------------------------------------------------------ expiry
 
     async def expire(self, cell: Cell, call: ActorCall) -> bool:
-        """Serve a call of WORKFLOW if it is an expiry, and the first call of a new cell. Return whether it is done."""
+        """Delete an expired run without activating its actor, and return whether the call was served that way.
+
+        This applies only to a scheduled expiry that is the first call of a new cell.
+        """
         if not delivery_of(call.id) or cell.system_calls > 1 or not self._may_serve(cell.actor_type, call):
             return False
         try:
@@ -235,7 +241,7 @@ class ColdCalls:
 
 
 class _Launch:
-    """The first run of an actor, on its way to the store and to its queue, even if its caller leaves.
+    """Saves the first run of a new actor and reports it to its queue, even if the caller stops waiting.
 
     As with an activation, the run has a scheduled call that reports it again, until its queue has answered.
     """
@@ -250,7 +256,11 @@ class _Launch:
         self._reported: asyncio.Future[None] = self._loop.create_future()
 
     async def save(self, call: ActorCall) -> RunView | None:
-        """Return the run once it is saved; None if nothing has changed. Raises OrbitError if that is unknown."""
+        """Create the actor with its run, and return the run's view, or None if the store has refused the creation.
+
+        Raises:
+            OrbitError: it is unknown whether the run was saved.
+        """
         creation = create_task(self._writer.records._create(self._change), name="launch")  # noqa: SLF001
         creation.add_done_callback(self._report, context=Context())
         try:
@@ -279,7 +289,7 @@ class _Launch:
             answer.add_done_callback(partial(self._add_waiting_flag, creation.result()))
 
     def _add_waiting_flag(self, epoch: int, answer: asyncio.Future[Wait]) -> None:
-        """Give a run that waits for long its mark. The store refuses that if the actor was used meanwhile."""
+        """Save the waiting flag of a run that will wait for long. The store refuses if the actor was used meanwhile."""
         settle([self._reported], None)
         writer = self._writer
         due = waiting_flag_due(writer, self._workflow, self._ticket, answer.result())
@@ -295,9 +305,10 @@ def arguments_of(call: ActorCall) -> Sequence[Json]:
 
 
 async def _attempt(call: ActorCall, work: Awaitable[_Result]) -> _Result | None:
-    """Await work that a turn can repeat. Raises OrbitError if the call is cut off or expires.
+    """Await work for a call, and return None if it fails; an ordinary turn then repeats it and reports the error.
 
-    Return None if the work fails, as for wrong arguments: the turn reports that.
+    Raises:
+        OrbitError: the call was cut off, or has expired.
     """
     call.enter(SEEKING)
     try:

@@ -27,9 +27,11 @@ _MAX_CHILDREN: Final = 8
 async def is_delayed(
     shared: Surroundings, search: DeadlockDetector, run_id: str, trail: Trail, is_waiter_in_mailbox: bool
 ) -> bool:
-    """Answer for a run of the actor that is the trail's goal. Raises OrbitError.
+    """Return whether load delays a run, or anything that the run waits for. Raises OrbitError.
 
     Args:
+        run_id: the id of a run of the actor `trail.goal`.
+        trail: the chain of waits that has led to this run, which ends the search in a cycle.
         is_waiter_in_mailbox: the call that waits for the run has not had its turn at that actor.
     """
     actor = trail.goal

@@ -1,7 +1,8 @@
 """Wakes the runs that have paused because their code did not fit, so that other code can try them.
 
-A paused run has only its mark, and nothing activates its actor. So each node reads the marks: after its start, whenever
-the members change, and once a minute. The actor's own node decides whether the run goes on; see `Steering.try_code`.
+A paused run has only its failure flag, and nothing activates its actor. So each node reads the flags: after its start,
+whenever the members change, and once a minute. The actor's own node decides whether the run goes on; see
+`Steering.try_code`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from orbit_lite.model.messages import WORKFLOW
 
 #: Seconds between two looks at the members.
 _TICK: Final = 5.0
-#: So many of those looks pass between two reads of the marks, at most.
+#: At most so many of those looks pass between two reads of the failure flags.
 _MAX_TICKS: Final = 12
 #: Parked calls that one read takes, the oldest first.
 _MAX_FLAGS: Final = 10_000
@@ -31,7 +32,7 @@ _AT_ONCE: Final = 16
 
 
 class DeployWatch:
-    """The watch of one node.
+    """Wakes the paused runs that this node's code has not tried yet.
 
     Args:
         programs: the `program_digest` of each type with workflows that the node hosts.
@@ -54,11 +55,14 @@ class DeployWatch:
         self._invoke = invoke
         self._members = members
         self._is_held = is_held
-        #: The numbers of the marks whose runs this node's code cannot help.
+        #: The numbers of the failure flags whose runs this node's code cannot help.
         self._settled: set[int] = set()
 
     async def run(self, *, is_alone: bool) -> None:
-        """Watch for ever. is_alone: no other node can pause a run, so one read is enough."""
+        """Check the paused runs periodically, until cancelled.
+
+        With `is_alone`, no other node can pause a run, so return after the first check.
+        """
         seen = None
         for tick in count():
             await asyncio.sleep(_TICK)

@@ -13,7 +13,7 @@ from orbit_lite.model._actor_text import actor_to_text
 
 
 class Dequeuing:
-    """For the queued runs and claims of one activation. Each method runs in a turn, and may raise OrbitError."""
+    """Begins the queued runs and claims of one active actor. Each method runs in a turn, and may raise OrbitError."""
 
     def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:
         self._host = host
@@ -21,7 +21,7 @@ class Dequeuing:
         self._executions = executions
 
     async def take_slot(self, granted: Ticket) -> TicketEvent | None:
-        """Begin the run of a ticket. Return what its queue must learn; None if the run has no such ticket."""
+        """Begin the run whose ticket has got a slot. Return the event for the queue, or None for an unknown ticket."""
         if self._queueing.reports.threads_of(granted):
             return TicketEvent.BEGIN
         run = await self._host.rows.run_to_change(granted.run)
@@ -40,7 +40,7 @@ class Dequeuing:
         return TicketEvent.BEGIN if run.has_ticket(ticket) else TicketEvent.END
 
     async def check(self, run: RunRow) -> None:
-        """See that a queued run is known to the queue which its workflow has now."""
+        """Make sure that a queued run is in its workflow's current queue, or begin it if it need not wait any more."""
         if run.is_delayed:
             await self._end_delay_if_due(run)
             return

@@ -58,7 +58,7 @@ _Move = Callable[[Sequence[AddressableReference]], Awaitable[object]]
 _DRAIN_POLL: Final = 0.1
 #: Seconds for which a `wait` waits for the end of its run, at most.
 _MAX_WAIT: Final = 43_200.0
-#: The same for any other call, which cannot be repeated for ever.
+#: Seconds for which any other call waits after its turn, since such a call cannot be repeated for ever.
 _SHORT_WAIT: Final = 1.0
 #: Seconds after which a call that sees or stops a run passes the call that holds the actor.
 _PASSING_DELAY: Final = 0.5
@@ -71,7 +71,7 @@ _QUESTIONS: Final = ("status", "wait")
 
 
 class Workflows:
-    """The workflows of one actor system."""
+    """The entry point of one actor system's workflow engine: it serves the calls about runs, and drains the runs."""
 
     def __init__(self, engine: Engine, shared: Surroundings) -> None:
         self.engine = engine
@@ -85,7 +85,7 @@ class Workflows:
         engine.effects.resume = self._resume
 
     def runs_of(self, cell: Cell, turns: Turns) -> ActorRuns:
-        """Return the runs of an activation, to any thread."""
+        """Return the workflow engine of an active actor, and create it on first use. Any thread may call this."""
         with turns.activation.buffer.lock:
             if turns.attachment is None:
                 turns.attachment = ActorRuns(self.engine, cell, turns)
@@ -106,7 +106,7 @@ class Workflows:
         return sum(len(runs.executions.by_run) for runs in self._active())
 
     def is_working(self, cell: Cell) -> bool:
-        """Return whether the end of an actor would interrupt a step."""
+        """Return whether deactivating an actor now would interrupt a step."""
         if self.engine.effects.has(cell):
             return True
         runs = runs_in(cell)
@@ -120,14 +120,17 @@ class Workflows:
         return runs is not None and bool(runs.services.waiters.by_run or runs.executions.by_run)
 
     async def reread_clock(self) -> None:
-        """Let the executions read the time of day, because it was set. They wait by the event loop's clock."""
+        """Wake all executions to recompute their timers, because the time of day was set.
+
+        They wait by the event loop's clock, so they would not notice by themselves.
+        """
         for count, execution in enumerate(self._executions(), start=1):
             execution.notifications.notify()
             if count % _WOKEN_AT_ONCE == 0:  # their times may all be up
                 await asyncio.sleep(0)
 
     async def lend(self, call: ActorCall, actor: AddressableReference, run_id: str) -> None:
-        """Let the run that a call awaits here, if any, share the slots of another run. Raises OrbitError."""
+        """Offer the queue slots of `actor`'s run `run_id` to the run that `call` awaits here. Raises OrbitError."""
         cell = self._cells.get(call.reference) if call.awaited else None
         runs = None if cell is None else runs_in(cell)
         if runs is not None:
@@ -171,7 +174,7 @@ class Workflows:
         return len(awaited) - len(late), len(late) + late_strays
 
     def drain(self) -> None:
-        """Like `begin_no_steps`, and send waiting callers to other nodes."""
+        """Begin no more steps, and send the callers that wait for runs to other nodes."""
         self.begin_no_steps()
         self.engine.is_leaving = True
         for runs in self._active():
@@ -248,7 +251,10 @@ class Workflows:
             call.stage = stage
 
     async def _view_without_claim(self, cell: Cell, call: ActorCall, database: Database) -> RunView | None:
-        """Answer a question about a run from its saved row, if a stranger may have the actor; see `strangers`."""
+        """Answer "status" or "wait" from the saved row, if another cluster's node may run the actor.
+
+        Return None if the call should take an ordinary turn. See `strangers`.
+        """
         if cell.durable is not None and not database.has_strangers:
             return None
         method, _, operation = call.method.partition("$")
@@ -295,7 +301,10 @@ class Workflows:
         return view
 
     def _urgent_request(self, call: ActorCall, operation: str) -> RunRequest | Stop | None:
-        """Return what a call asks, if somebody waits to see or stop a run, and the call may go without a turn."""
+        """Return a call's parsed request if it may bypass a busy actor's mailbox, or else None.
+
+        That holds for a caller's status request, cancellation or termination.
+        """
         if operation in ("start", "wait") or call.transaction is not None:
             return None
         if call.size > _MAX_URGENT_SIZE or delivery_of(call.id):
@@ -318,7 +327,7 @@ class Workflows:
     async def _run_or_pass(
         self, cell: Cell, call: ActorCall, give: _Give[_Result], request: RunRequest | Stop
     ) -> _Result:
-        """Run an urgent call in its turn, or without a turn if steps or one other call keep the actor for long."""
+        """Serve a status or stop request in its turn, or bypass the mailbox if the actor stays busy for long."""
         passed = OverloadedError("the actor is held")
         runs: ActorRuns | None = None
         timer: asyncio.TimerHandle
@@ -379,7 +388,7 @@ class Workflows:
 
 
 async def _before_turn(cell: Cell, wait: Awaitable[None]) -> None:
-    """Wait for a call that is not in its actor's mailbox yet. Raises OrbitError, or Moved."""
+    """Await `wait` before a call enters its actor's mailbox. Raises OrbitError, or Moved if the actor has left."""
     try:
         await wait
     except BaseException:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class LazyWorkflows:
-    """The `Workflows` of one actor system. Until they are loaded, no actor has a run in memory."""
+    """Creates an actor system's `Workflows` on first use. Until then, no actor has a run in memory."""
 
     def __init__(self, engine: Engine, shared: Callable[[], Surroundings]) -> None:
         self.engine = engine
@@ -32,7 +32,7 @@ class LazyWorkflows:
         self._is_draining = False
 
     def load(self) -> Workflows:
-        """Return the workflows, to any thread."""
+        """Return the `Workflows`, importing and creating them on first use. Any thread may call this."""
         if self.loaded is None:
             workflows = _import_engine()
             with self._lock:
@@ -44,19 +44,19 @@ class LazyWorkflows:
 
     @property
     def executions(self) -> int:
-        """See `Workflows`."""
+        """The number of runs in memory."""
         return 0 if self.loaded is None else self.loaded.executions
 
     def is_working(self, cell: Cell) -> bool:
-        """See `Workflows`."""
+        """Return whether deactivating an actor now would interrupt a step."""
         return self.loaded is not None and self.loaded.is_working(cell)
 
     def is_awaited(self, cell: Cell) -> bool:
-        """See `Workflows`."""
+        """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
         return self.loaded is not None and self.loaded.is_awaited(cell)
 
     def drain(self) -> None:
-        """See `Workflows`. A running method may load them later."""
+        """Begin no more steps, and send waiting callers to other nodes. This also holds if the engine loads later."""
         self._is_draining = True
         if self.loaded is not None:
             self.loaded.drain()
@@ -71,9 +71,9 @@ def _import_engine() -> type[Workflows]:
 
 
 def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
-    """Import the engine and take the program's digest for each type with workflows, now and when one is registered.
+    """Import the engine, and record a digest of the code, as soon as an actor type with workflows is registered.
 
-    Any later, the digest would depend on what the steps have imported, or on files that are not running yet.
+    A later digest would depend on what the steps have imported, or on files that are not running yet.
     """
 
     def note() -> None:

@@ -1,12 +1,12 @@
-"""Fires the marks of running runs whose executions are gone; see `activation.recoveries`.
+"""Restarts the runs whose executions are gone, by firing their dormant recoveries; see `activation.recoveries`.
 
-Each actor system compares its own marks with its executions, one page a second. That finds what it has lost by a
-restart, a lost lease or a failed commit. A comparison ends with the marks that existed when it began, however fast new
-marks arrive. Once an execution has failed, the pages follow each other quickly, until a whole comparison has been made.
-One member of the cluster fires the marks of the nodes that cannot do so.
+Each actor system compares its own dormant recoveries with its executions, one page a second. That finds the runs that
+it has lost by a restart, a lost lease or a failed commit. A comparison ends with the recoveries that existed when it
+began, however fast new recoveries arrive. Once an execution has failed, the pages follow each other quickly, until a
+whole comparison has been made. One member of the cluster fires the recoveries of the nodes that cannot do so.
 
-A fired mark is an ordinary recovery, which does no harm if its run is at work after all. So neither check has to be
-exact, or to agree with other nodes.
+Once fired, a dormant recovery is an ordinary recovery, which does no harm if its run is at work after all. So neither
+check has to be exact, or to agree with other nodes.
 """
 
 from __future__ import annotations
@@ -25,15 +25,16 @@ from orbit_lite.model.records import RUNNING_RUN_DUES
 
 _log = logging.getLogger("orbit_lite.actors")
 
-#: Marks that are read, and fired, at once.
+#: Dormant recoveries that are read, and fired, at once.
 _PAGE: Final = 32
-#: Seconds between two checks while there are marks. Without marks the pause doubles, since a commit may come late,
+#: Seconds between two checks while there are dormant recoveries. Without any, the checks continue, since a commit may
+#: come late, but the pause doubles.
 _MIN_PAUSE: Final = 1.0
-#: up to so many seconds.
+#: The maximum seconds between two checks.
 _MAX_PAUSE: Final = 60.0
 #: Seconds between two pages after an execution has failed.
 _PAUSE_AFTER_LOSS: Final = 0.02
-#: Seconds between the looks at whether fired marks were delivered. After the last, their actors count as blocked.
+#: Seconds between the checks of whether fired recoveries were delivered. After the last, their actors count as blocked.
 _DELIVERY_PAUSES: Final = (0.02, 0.05, 0.1, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
 
 
@@ -45,7 +46,7 @@ async def keep_checking(
     Args:
         check: returns whether it must be repeated soon.
         news: set when the check may find something again.
-        is_shared: returns whether marks can also appear without news, as in a database.
+        is_shared: returns whether dormant recoveries can also appear without news, as in a database.
     """
     pause = _MIN_PAUSE
     while True:
@@ -68,7 +69,7 @@ async def keep_checking(
 
 
 class OwnRecoveries:
-    """The check of one actor system's marks.
+    """Compares one actor system's dormant recoveries with its executions, and fires those of lost runs.
 
     Args:
         may_run: returns whether the node has its lease. Until then, its copy of the records may be outdated.
@@ -78,15 +79,19 @@ class OwnRecoveries:
         self._records = records
         self._recoveries = recoveries
         self._may_run = may_run
-        #: The number of the last mark that was checked; 0 to begin with the oldest.
+        #: The number of the last dormant recovery that was checked; 0 to begin with the oldest.
         self._position = 0
-        #: The runs that were in memory when this comparison began, less the marks that it has found at work.
+        #: The runs that were in memory when this comparison began, less those that it has found at work.
         self._runs_left = 0
         #: Whether an execution had failed when this comparison began.
         self._follows_loss = False
 
     async def check(self) -> bool:
-        """Check the next page, and go on while runs are lost. Return whether there may be marks. Raises OrbitError."""
+        """Check the next page of dormant recoveries, and further pages while runs are lost. Raises OrbitError.
+
+        Returns:
+            Whether there may be dormant recoveries, so that another check should follow soon.
+        """
         recoveries = self._recoveries
         due = recoveries.dormant_time
         has_dormant = bool(self._position)
@@ -99,7 +104,7 @@ class OwnRecoveries:
             lost = [number for number, recovery in dormant.items() if not (may_stay and self._is_at_work(recovery))]
             await _fire(self._records, due, lost)
             self._runs_left -= len(dormant) - len(lost)
-            # Marks come in the order of their age. If more are at work than runs were in memory, the last one is new.
+            # Recoveries come oldest first. If more are at work than runs were in memory, the last recovery is new.
             if len(dormant) < _PAGE or self._runs_left < 0:
                 self._position = 0
                 self._follows_loss = False
@@ -124,7 +129,10 @@ class OwnRecoveries:
 
 
 async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]]) -> None:
-    """Fire the marks of all shards but the living, which check their own. Raises OrbitError."""
+    """Fire the dormant recoveries of all shards that `living` does not list. Raises OrbitError.
+
+    The living shards check their own recoveries.
+    """
     due = RUNNING_RUN_DUES.start
     kept: set[int] | None = None
     while True:
@@ -141,13 +149,13 @@ async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]
 
 
 async def _page(records: Records, time: int, after: int) -> dict[int, LaterCall]:
-    """Return the next calls that are tried at a time, by their numbers."""
+    """Return a page of the scheduled calls at `time` whose numbers are above `after`, by their numbers."""
     calls = await records._calls_after((time, after), _PAGE)  # noqa: SLF001
     return {number: call for at, number, call in calls if at == time}
 
 
 async def _fire(records: Records, due: int, numbers: Sequence[int]) -> None:
-    """Let marks fall due, and wait until most are delivered. So other scheduled calls wait behind only a few."""
+    """Make dormant recoveries due now, and wait until most are delivered, so that other calls queue behind few."""
     if not numbers:
         return
     now = records.now()

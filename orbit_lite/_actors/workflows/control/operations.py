@@ -56,7 +56,10 @@ _NO_VIEW = cast(RunView, {})
 
 
 class Operations:
-    """The requests of one activation. Each method may raise OrbitError, and all but `serve_beside` run in a turn."""
+    """Serves the requests about one active actor's runs, from callers and from other nodes.
+
+    Each method may raise OrbitError, and all but `serve_beside` run in a turn.
+    """
 
     def __init__(self, services: Services, executions: Executions) -> None:
         host = services.host
@@ -73,7 +76,7 @@ class Operations:
 
     @cached_property
     def steering(self) -> Steering:
-        """What cancels, resumes and retries runs."""
+        """The helper that cancels, terminates, resumes and retries runs."""
         return Steering(self._services, self._executions, self.starter, self._dequeuing)
 
     @cached_property
@@ -83,7 +86,7 @@ class Operations:
     # ------------------------------------------------------------ for callers
 
     async def serve_start(self, method: str, *arguments: Any) -> RunView:
-        """Serve `method$start`."""
+        """Serve a call of `method$start`: start a run of the workflow `method`, and return the run's view."""
         call = cast(ActorCall, current_call.get())
         with self._for_caller(method):
             start = messages.parse_start(*arguments)
@@ -98,7 +101,7 @@ class Operations:
         return run.view()
 
     async def serve_caller(self, operation: str, method: str, *arguments: Any) -> RunView:
-        """Serve `method$operation`, for any other operation."""
+        """Serve a call of `method$operation`, such as "status", "wait" or "cancel", and return the run's view."""
         host = self._host
         call = cast(ActorCall, current_call.get())
         with self._for_caller(method):
@@ -116,7 +119,10 @@ class Operations:
         return run.view()
 
     async def serve_beside(self, call: ActorCall, method: str | None, request: RunRequest | Stop) -> RunView:
-        """Serve a stop or "status" without a turn, from the saved row. method: None for a call of WORKFLOW."""
+        """Serve a cancellation, termination or status request from the saved row, without waiting for a turn.
+
+        `method` is the workflow that the caller has named, or None for an internal call of WORKFLOW.
+        """
         host = self._host
         await host.saved()
         if isinstance(request, Stop):
@@ -240,7 +246,10 @@ class Operations:
         return self._spreading.spread(call, Stop(run.id, request.action, came=came), run.view())
 
     async def when_due(self, run_id: str, *, is_recovery: bool) -> None:
-        """Serve a run's scheduled call. What it is for follows from the run's row, since the call may be outdated."""
+        """Serve a run's scheduled call: recover, wake or expire the run.
+
+        The run's row decides which, since the call may be outdated.
+        """
         if run_id in self._executions.by_run:
             self._executions.wake(run_id)
             return
@@ -252,7 +261,7 @@ class Operations:
         elif run.is_claim:
             pass
         elif run.status is RunState.PAUSED:
-            if not await self.steering.try_code(run):  # this call may have taken the place of its mark
+            if not await self.steering.try_code(run):  # this call may have replaced its failure flag
                 self._host.record(failure_flag_of(self._host.reference, run))
         elif run.status in ENDED:
             if await expire(self._host, run, has_state=not isinstance(self._host.turns.state.value, NoState)):
@@ -290,7 +299,11 @@ class Operations:
 
 
 async def expire(host: RunWriter, run: RunRow, *, has_state: bool) -> bool:
-    """Delete some rows of an ended run whose time is up. Return whether the actor goes, too, with its last rows."""
+    """Delete a batch of an expired run's rows, and schedule the next batch if more remain.
+
+    Returns:
+        Whether the actor should be deleted too, because it has neither state nor rows left.
+    """
     if run.due > host.now() + EXPIRY_MARGIN or not await host.rows.purge(run):
         host.schedule_expiry(run.id, run.due)
         return False
@@ -300,7 +313,7 @@ async def expire(host: RunWriter, run: RunRow, *, has_state: bool) -> bool:
 
 
 def expect_run(actor: AddressableReference, run: RunRow | None, request: RunRequest, method: str | None) -> RunRow:
-    """Return the run that a request is about. Raises OrbitError if the caller has no such run."""
+    """Return `run` if it exists, belongs to `method`, and the caller may see it. Otherwise raise OrbitError."""
     if request.launcher is not None:
         _check_launcher(run, request.launcher)
     if run is None or run.is_claim:

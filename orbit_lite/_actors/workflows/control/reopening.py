@@ -33,7 +33,11 @@ def refusal(problem: str) -> InvocationFailed:
 
 
 def locate_failure(run: RunRow, rows: Sequence[StepRow], replay: Replay) -> None:
-    """Correct `failed_at` by a replay of the rows. Raises InvocationFailed if no retry can help."""
+    """Set `run.failed_at`, the position where the run's failure began, from a replay of its rows.
+
+    Raises:
+        InvocationFailed: no retry can help.
+    """
     main = replay.main
     unasked = replay.history.required.values()
     error = None
@@ -86,7 +90,11 @@ def refuse_if_failed(run: RunRow, replay: Replay) -> None:
 
 
 async def rows_for_retry(records: Records, run: RunRow, rows: Sequence[StepRow], retry: Retry) -> list[RowChange]:
-    """Return each row that a retry changes. Raises InvocationFailed, also for a descendant, unless it is forced."""
+    """Return the step rows that a retry changes, each with its replacement, or with None to delete it.
+
+    Raises:
+        InvocationFailed: an unforced retry may do harm, in this run or in a descendant.
+    """
     changes, doubt = _plan(run, rows, records.now(), retry)
     if retry is Retry.FORCED:
         return changes
@@ -108,7 +116,7 @@ async def _check_child(records: Records, child: ChildRun) -> None:
 
 
 def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple[list[RowChange], str]:
-    """Return the changes, and why they may do harm, if so."""
+    """Return the row changes for a retry, and a message on why they may do harm, which is empty if they are safe."""
     point, doubt = _point_of_failure(run, rows)
     reopened = _numbers_to_reopen(run, rows, point)
     # The outcome of an added step moves no position, so only the numbers show what came before its failure.
@@ -143,7 +151,10 @@ def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple
 
 
 def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
-    """Return what is kept of a row that came after the failure: a step, or a signal that was taken."""
+    """Return the copy to keep of a row that was written after the failure, or None to delete the row.
+
+    Steps and received signals are kept as spares, which the retried code gets if it asks for them again.
+    """
     if not row.is_work and not row.result:
         return None
     kept = row if row.status is StepState.COMPLETED else reopen(row, now, retry)
@@ -151,7 +162,7 @@ def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
 
 
 def reopen(row: StepRow, now: int, retry: Retry) -> StepRow:
-    """Return the row of a request that begins anew, with all its retries or the whole of its time limit."""
+    """Return a copy of a request's row that starts afresh, with all its retries or its whole time limit."""
     status = STEP_TRANSITIONS[row.status][StepEvent.REOPEN]
     reopened = replace(row, status=status, error="", problem="", is_applied=False, attempts=0)
     if row.is_work:
@@ -179,7 +190,7 @@ def _numbers_to_reopen(run: RunRow, rows: Sequence[StepRow], point: int) -> set[
 
 
 def _point_of_failure(run: RunRow, rows: Sequence[StepRow]) -> tuple[int, str]:
-    """Return the point of a run's failure, and what is in doubt if the run has not saved that."""
+    """Return the position at which a run's failure began, and a warning if that position is only a guess."""
     cancelled_at = next((row.number + 1 for row in rows if row.kind is StepKind.CANCEL), 0)
     if cancelled_at and run.status is RunState.CANCELLED:  # by the failure of its parent
         return cancelled_at, ""

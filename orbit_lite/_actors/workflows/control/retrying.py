@@ -1,4 +1,4 @@
-"""Lets a failed run go on under its id. A copy of its code first shows whether that can help."""
+"""Retries a failed run under the same id. A trial replay of its code first shows whether a retry can help."""
 
 from __future__ import annotations
 

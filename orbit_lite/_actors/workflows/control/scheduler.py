@@ -8,8 +8,8 @@ Each node whose code has that version waits for that time, and then proposes a c
 succeeds starts the run in the same commit; see `schedules`. So a schedule stops with the last node that has it,
 wherever its actor lives. A node with another version replaces the saved one only once no member has that any more.
 
-A scheduled call that never falls due marks a schedule. A node that sees the schedule leave the code cancels that mark.
-So a schedule that comes back makes up for downtime, but not for its absence.
+Each schedule has a *schedule flag*: a scheduled call that never falls due. A node that sees the schedule leave the code
+cancels that flag. So a schedule that comes back makes up for downtime, but not for its absence.
 
 After the clock was set back, the saved time lies further ahead than the rule's next one, and a node proposes that one
 instead. The actor knows which times of a cron rule have fired, and starts no run for those.
@@ -60,16 +60,19 @@ _BACKOFF: Final = Backoff(0.2, 10.0, growth=2.0)
 _FAILURES_BEFORE_WARNING: Final = 6
 #: Failures between two warnings.
 _FAILURES_BETWEEN_WARNINGS: Final = 60
-#: Marks that one look reads.
+#: The maximum number of schedule flags that one check reads.
 _MAX_FLAGS: Final = 10_000
 
 
 class _ScheduleFlag(NamedTuple):
-    """The arguments of the scheduled call that marks a schedule.
+    """The arguments of a schedule flag: the dormant scheduled call that shows that a schedule exists.
 
     Attributes:
+        operation: always "mark", a stored name.
         method: the name of the workflow.
-        node: the one whose proposal was the last to succeed.
+        version: the version of the schedule's rule.
+        due: the schedule's next time.
+        node: the node whose proposal was the last to succeed.
     """
 
     operation: str
@@ -80,11 +83,11 @@ class _ScheduleFlag(NamedTuple):
 
 
 class Scheduler:
-    """Follows the schedules of one node, and starts the audit of its queued runs and the watch over its paused runs.
+    """Starts the runs of a node's `@workflow(every=…)` schedules, and its checks of queued and of paused runs.
 
     Args:
         node: the node's id, as text.
-        marks: finds and cancels scheduled calls.
+        deliveries: finds and cancels scheduled calls.
         check_clock: returns once the node's clock agrees with the cluster's.
         is_held: returns whether a restore has paused all scheduled work, or this node is behind the others.
         is_alone: no other node can ever use its records.
@@ -125,7 +128,7 @@ class Scheduler:
         self._followed = 0
 
     def start(self) -> None:
-        """Follow the schedules of the registered types, and of those to come."""
+        """Begin to time the schedules of all registered actor types, and of types that are registered later."""
         self._spawn(self._cancel_removed(), "removed schedules")
         self._catalog.watchers[self._follow_new_types] = None
         self._follow_new_types()
@@ -190,7 +193,7 @@ class Scheduler:
                 await asyncio.sleep(_BACKOFF.after(min(failures, _FAILURES_BETWEEN_WARNINGS), random.random()))
 
     async def _advance(self, schedule: Schedule, saved: ScheduleState) -> ScheduleState:
-        """Wait until this node should change the row, and propose that. Return what is in force then."""
+        """Wait until the schedule is due or needs another change, and propose that. Return the state then in force."""
         is_in_force = saved.version == schedule.version
         due = saved.due
         if not is_in_force:  # a missed time of the old rule may be no time of this one
@@ -224,11 +227,16 @@ class Scheduler:
     async def _propose(
         self, schedule: Schedule, seen: ScheduleState | None, next_due: int, *, run_at: int | None = None
     ) -> ScheduleState:
-        """Ask the schedule's actor to put this version in force, and return what is in force then. Raises OrbitError.
+        """Ask the schedule's actor to compare and set the schedule's state, and return the state then in force.
 
         Args:
-            seen: what the row must have for that; None if this node has not seen it yet.
+            schedule: the schedule, whose version is proposed.
+            seen: the state that the row must still have; None if this node has not read it yet.
+            next_due: the proposed next time.
             run_at: the time whose run starts in the same commit, if any.
+
+        Raises:
+            OrbitError: the call has failed.
         """
         expected = None if seen is None else list(seen)
         proposed = list(ScheduleState(schedule.version, next_due))
@@ -241,7 +249,7 @@ class Scheduler:
     # ------------------------------------------------------------ schedules that have left the code
 
     async def _cancel_removed(self) -> None:
-        """Cancel the marks of schedules that no member has, if this node has their class or has fired them last."""
+        """Cancel the flags of schedules that no member declares, if this node has their class or fired them last."""
         began = self._now()
         while True:
             uptime = (self._now() - began) / 1000
@@ -253,10 +261,15 @@ class Scheduler:
                     return
 
     async def _cancel_if_removed(self, number: int, call: LaterCall, began: int) -> bool:
-        """Return whether this node is done with a mark. Raises OrbitError.
+        """Cancel a schedule's flag if the schedule has left the code. Raises OrbitError.
 
         Args:
+            number: the number of the flag's scheduled call.
+            call: the flag.
             began: when this node has started.
+
+        Returns:
+            False if it is too early to decide, so that the flag must be checked again.
         """
         flag = _ScheduleFlag(*json.loads(call.arguments))
         actor_type = call.target.addressable_type

@@ -24,7 +24,10 @@ _FIRED: Final = "fired "
 
 
 async def take_proposal(host: RunHost, starter: Starter, proposal: ScheduleProposal) -> ScheduleState:
-    """Move a schedule on, unless it differs from what the node has seen. Return the state in force. In a turn."""
+    """Advance a schedule as a node proposes, unless the saved state differs from what the node has seen.
+
+    Start the proposal's run, if it has one, and return the state then in force. Call it in a turn.
+    """
     method = proposal.method
     flag_name = f"schedule of {method}"
     state = proposal.proposed
@@ -57,7 +60,10 @@ async def take_proposal(host: RunHost, starter: Starter, proposal: SchedulePropo
 
 
 async def _fired_times(host: RunHost, method: str, version: str, row: list[Any] | None) -> list[int]:
-    """Return the ranges in which a version of a cron rule has fired. row: that of the schedule."""
+    """Return the time ranges in which a version of a cron rule has fired; see `plans`.
+
+    `row` is the schedule's saved row, or None.
+    """
     if not row or row[0] != version:
         return []
     noted = await host.rows.schedule(_FIRED + method)
@@ -67,7 +73,7 @@ async def _fired_times(host: RunHost, method: str, version: str, row: list[Any] 
 
 
 async def _unused_id(host: RunHost, run_id: str) -> str:
-    """Return an id for the run of an interval. After the clock was set back, an earlier run may have its time."""
+    """Return `run_id`, with a suffix if a run has that id already, as can happen after the clock was set back."""
     unused = run_id
     number = 1
     while await host.rows.run(unused) is not None:
@@ -77,7 +83,7 @@ async def _unused_id(host: RunHost, run_id: str) -> str:
 
 
 async def _start_unless_open(host: RunHost, starter: Starter, method: str, run: DueRun, last_id: str) -> str:
-    """Start a run, unless the schedule's last run was open at its time. Return the id of the last run."""
+    """Start a scheduled run, unless the previous run was still open when it was due. Return the newest id."""
     last = await host.rows.run(last_id) if last_id else None
     if last is not None and (last.status not in ENDED or run.due < last.ended <= host.now() + SLACK_MS):
         _log.warning("the run %s is skipped, since %s was still open", run.id, last_id)

@@ -31,12 +31,12 @@ _KEPT_OF_ID = 120
 
 
 def short_digest(*parts: object) -> str:
-    """Return 32 hex digits for an id."""
+    """Return a digest of `parts` as 32 hex digits, for use as an id."""
     return sha256(repr(parts).encode()).digest()[:16].hex()
 
 
 def check_method(run: RunRow, method: str) -> None:
-    """Raise InvocationFailed if a run is of another workflow."""
+    """Raise InvocationFailed unless the run belongs to the workflow `method`."""
     if method != run.method:
         raise InvocationFailed(f"run {quote(run.id)!r} is one of `{run.method}`", code=Status.ALREADY_EXISTS)
 
@@ -51,10 +51,10 @@ async def new_run(
     key: str,
     salt: str,
 ) -> RunRow:
-    """Check a launch, and return its run, which is not saved yet; see `Starter.start`. Raises OrbitError.
+    """Validate a launch, and return the row of its new run, which is not saved yet. Raises OrbitError.
 
-    Args:
-        salt: differs from that of the actor's other runs of this millisecond.
+    `salt` must differ for all runs that the actor creates in one millisecond. `Starter.start` describes the other
+    arguments.
     """
     workflow = host.actor_type.method(method)
     if not is_workflow(workflow.function) or not isinstance(arguments, str):
@@ -158,7 +158,7 @@ class Starter:
         return run
 
     async def _set_aside(self, run: RunRow) -> None:
-        """Free the id of an ended run. Operators still see the run until it expires, under an id with its uid."""
+        """Rename an ended run, so that a new run can take its id. Until it expires, its id ends with its uid."""
         host = self._host
         host.unschedule(FAILED_RUN + run.id)  # first, because it refuses code that may not change the actor
         self._executions.discard(run.id)  # that of a terminated run may not have noticed yet
@@ -170,7 +170,11 @@ class Starter:
             host.drop_claims_soon(run)
 
     async def _run_of_key(self, key: str) -> RunRow | None:
-        """Return the run for which an idempotency key still counts. Raises IdempotencyKeyReused."""
+        """Return the run that an idempotency key has started, or None if there is none or the key has expired.
+
+        Raises:
+            IdempotencyKeyReused: the key was used for another method or other arguments.
+        """
         run = await self._host.rows.run_of_key(key)
         if run is None or (run.status in ENDED and self._host.now() >= run.ended + 1000 * ANSWERS_KEPT):
             return None

@@ -41,7 +41,10 @@ _MAX_FOLLOWERS: Final = 3
 
 
 class Steering:
-    """Steers the runs of one activation. Each method runs in a turn, and may raise OrbitError."""
+    """Cancels, terminates, resumes and retries the runs of one active actor, and starts child runs on it.
+
+    Each method runs in a turn, and may raise OrbitError.
+    """
 
     def __init__(self, services: Services, executions: Executions, starter: Starter, dequeuing: Dequeuing) -> None:
         self._services = services
@@ -52,11 +55,12 @@ class Steering:
         self._retrying = Retrying(services.host, services.queueing, executions)
 
     async def steer(self, run: RunRow, action: Action, *, came: int, is_repeat: bool) -> None:
-        """Change a run.
+        """Cancel, terminate, resume or retry a run, as `action` says.
 
         Args:
-            came: see `Stop`.
-            is_repeat: it is the same request again. Only a new request ends a paused run without its `finally` blocks.
+            came: when the request has arrived; see `Stop`.
+            is_repeat: the same request was sent before. Only a new request ends a paused run without its `finally`
+                blocks.
         """
         if action in (Action.RETRY, Action.FORCE_RETRY):
             if run.status is not RunState.FAILED:
@@ -72,7 +76,7 @@ class Steering:
             await self._cancel(run, came=came, is_repeat=is_repeat)
 
     async def stop(self, stop: Stop) -> None:
-        """Cancel or terminate a run, if it exists or is a child."""
+        """Cancel or terminate a run, if it exists. A child run that has not started yet is saved as cancelled."""
         run = await self._host.rows.run(stop.run_id)
         if run is None and stop.child is not None:
             run = await self._add_cancelled_child(stop.run_id, stop.child)
@@ -122,7 +126,7 @@ class Steering:
     # ------------------------------------------------------------ resuming
 
     async def try_code(self, run: RunRow) -> bool:
-        """Replay a paused run under code that has not tried it. Return whether that fits, so that the run goes on."""
+        """Replay a paused run with newly deployed code. If the code fits, resume the run and return True."""
         host = self._host
         if not run.may_fit(host.program) or run.id in self._executions.by_run:
             return False
@@ -162,7 +166,7 @@ class Steering:
         self._executions.wake(run.id, signal=signal)
 
     async def _lift_pause(self, run: RunRow) -> None:
-        """Do what the run's problem has said that `resume` does."""
+        """Apply what an operator's `resume` accepts: assumed upgrades, changed step data, and blocked steps."""
         host = self._host
         if problem_of_paused(run) is Problem.UNKNOWN_UPGRADE:
             run.assumed = BLANK
@@ -179,7 +183,7 @@ class Steering:
     # ------------------------------------------------------------ parents and children
 
     async def start_child(self, start: StartChild) -> None:
-        """Start or retry a child, and see that its parent hears of its end."""
+        """Start or retry a child run on this actor, and make sure that its parent is told of its end."""
         await self._services.stops.load(start.run_id)
         try:
             run = await self._started_child(start)
@@ -210,7 +214,7 @@ class Steering:
         return run
 
     async def hear_from_child(self, message: FromChild) -> None:
-        """Give a parent what `tell_parents` has sent."""
+        """Deliver a child's message to its parent run: the child's end, or a request to check on the children."""
         if message.signal != CHECK_CHILDREN:
             self._services.inbox.send(end_signal(message.signal, message.run_id, cast(RunView, message.view)))
             return
@@ -220,7 +224,10 @@ class Steering:
 
 
 def _add_parent(run: RunRow, child_id: str, parent: Parent) -> None:
-    """Let a parent hear of a run's end. The run has another id if an idempotency key has led to it."""
+    """Register a parent to be told of a run's end.
+
+    If an idempotency key has led to an existing run, its id differs from `child_id`, and the parent becomes a follower.
+    """
     if run.id == child_id:
         run.parent = parent
     elif parent not in run.followers:

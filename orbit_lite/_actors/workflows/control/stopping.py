@@ -38,7 +38,7 @@ _MAX_CALLS: Final = 32
 
 
 class Spreading:
-    """Takes the stops of one activation's runs to their descendants."""
+    """Forwards the cancellations and terminations of one active actor's runs to all their descendants."""
 
     def __init__(self, host: RunHost, stops: Stops, executions: Executions) -> None:
         self._host = host
@@ -49,7 +49,11 @@ class Spreading:
         host.open_work.append(self._callers)
 
     def spread(self, call: ActorCall, stop: Stop, view: RunView) -> RunView:
-        """Let a call wait, after its turn, until a stop has reached all descendants. Return its answer until then."""
+        """Start forwarding a stop to a run's descendants, and make `call` wait for that after its turn.
+
+        Returns:
+            The provisional answer, which the caller gets if its wait ends first.
+        """
         host = self._host
         if call.transaction is not None or delivery_of(call.id):
             return view
@@ -74,7 +78,7 @@ class Spreading:
         self._host.deactivate_if_unused()
 
     async def _reach_all(self, stop: Stop) -> bool:
-        """End the steps and children that a saved stop ends. Return False to be asked again."""
+        """Interrupt the steps and stop the children that a saved stop affects. Return False if callers must retry."""
         host = self._host
         for pause in _PAUSES:
             execution = self._executions.by_run.get(stop.run_id)
@@ -127,7 +131,7 @@ class Spreading:
         return row
 
     async def _spared(self, run: RunRow, rows: list[StepRow], cancel: StepRow) -> set[int]:
-        """Return the numbers of the rows that the code still waits for once it is cancelled, as under a shield."""
+        """Return the row numbers of the requests that survive a cancellation, such as those under `asyncio.shield`."""
         if cancel not in rows:
             rows = [*rows, cancel]
         with suppress(OrbitError), closing(await replayed(partial(new_replay, self._host, run, rows))) as copy:

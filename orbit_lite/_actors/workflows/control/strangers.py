@@ -1,4 +1,4 @@
-"""Keeps a node from the running steps of strangers: nodes that use the same database, and are not in its cluster.
+"""Protects the running steps of *strangers*: nodes that use the same database, but are not in this node's cluster.
 
 Each activation ends the actor's last one, wherever that is. An outside step outlives that; see `activation.effects`. A
 step that changes actors does not, so an activation waits for it, as a call would wait for its turn. And a caller who
@@ -30,7 +30,11 @@ _UNDER_WAY: Final = (StepState.STARTED, StepState.RETRYING)
 
 
 async def wait_for_steps(cell: Cell, database: Database) -> None:
-    """Wait until an activation of the actor would undo no stranger's step. Raises OrbitError."""
+    """Wait until activating the actor would undo no step of another cluster's node on the same database.
+
+    Raises:
+        OrbitError: such a step lasts too long, or the store cannot be read.
+    """
     deadline = cell.loop.time() + _MAX_WAIT
     while await _is_held(cell, database):
         if cell.loop.time() >= deadline:

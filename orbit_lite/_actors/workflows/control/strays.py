@@ -33,7 +33,7 @@ _REST: Final = 3
 
 
 class Strays:
-    """The strays of one actor system."""
+    """Looks after step functions and outcomes (*strays*) that remain in this process after their actor has left."""
 
     def __init__(self, engine: Engine, shared: Surroundings) -> None:
         self._engine = engine
@@ -45,11 +45,11 @@ class Strays:
     # ------------------------------------------------------------ for their homes
 
     def is_at_home(self, actor: AddressableReference) -> bool:
-        """Return whether an actor may run here, so that no other member can want its steps."""
+        """Return whether an actor may run on this node, so that no other member can ask for its steps."""
         return self._shared.ownership.epoch_of(actor) is not None
 
     async def report(self, question: Question) -> Report:
-        """Answer a question."""
+        """Answer another node's question about a step that this process has begun. It may wait for the step's end."""
         if question.incarnation != self._runners.incarnation:
             return Report()
         actor = question.actor
@@ -80,7 +80,10 @@ class Strays:
         return report._replace(has_lost_lease=self._kept.has_lost_lease(actor, run_id))
 
     def _end_lost_execution(self, actor: AddressableReference, run_id: str) -> None:
-        """After a pause, a question may come before the node has ended the actors of its lost lease."""
+        """End a run's execution if its node has lost the lease, so that its step functions become strays.
+
+        After the process was suspended, a question may arrive before the node has ended the actors of its lost lease.
+        """
         cell = self._shared.cells.get(actor)
         runs = None if cell is None or cell.is_exclusive() else runs_in(cell)
         if runs is None:
@@ -91,7 +94,7 @@ class Strays:
             execution.tasks.let_go()
 
     def _late_threads(self, name: str) -> list[asyncio.Future[None]]:
-        """Return the ends of the threads and workers that have outlived a step. name: its `full_name`."""
+        """Return a future for each thread or worker that has outlived the step with the `full_name` in `name`."""
         jobs = self._shared.threads.of_steps(lambda step: step.full_name == name)
         return [job.released for job in jobs if job.is_abandoned]
 
@@ -99,12 +102,12 @@ class Strays:
 
     @property
     def are_awaited(self) -> bool:
-        """Whether a function still runs, or has an outcome that the cluster can save."""
+        """Whether a drain should wait, because a stray step still runs or has an outcome that the cluster can save."""
         has_lease = self._shared.ownership.permit() is not None
         return any(has_lease or effect.task is not None for _, effect in self._all())
 
     def cut_off(self) -> int:
-        """Cancel all strays. Return the number of their runs."""
+        """Cancel all step functions whose actors have left, and return the number of their runs."""
         runs = self._kept.stray_runs()
         for actor, run_id in runs:
             self._kept.drop(actor, run_id)
@@ -131,7 +134,7 @@ class Strays:
                     await asyncio.sleep(0)
 
     async def _cancel_unwanted(self, actor: AddressableReference, run_id: str) -> None:
-        """Cancel the strays of a run for which no home will ask. Raises OrbitError."""
+        """Cancel a run's stray steps whose saved rows no longer name this process. Raises OrbitError."""
         records = cast(Records, self._shared.records)
         effects = list(self._kept.of_run(actor, run_id).values())  # later effects may be newer than the rows
         run = await saved_run(records, actor, run_id)
@@ -162,7 +165,7 @@ class Strays:
             await others.reach_peer(self._runners.hold)
 
     def _end_functions(self) -> None:
-        """Cancel the coroutines and workers. Nothing stops a thread, so its outcome may as well be kept."""
+        """Cancel the stray steps that run as coroutines or in workers. A thread cannot be stopped, so it is kept."""
         jobs = self._shared.threads.of_steps(lambda _: True)
         on_threads = {job.step.full_name for job in jobs if job.step is not None and job.lane is Lane.STEP}
         ended = [

@@ -47,7 +47,7 @@ _RETRIES: Final = 5
 
 
 class UnhostedRuns:
-    """The calls that one actor system serves for missing types."""
+    """Serves status, termination and expiry for the runs of actor types that no node hosts."""
 
     def __init__(self, engine: Engine, records: Records) -> None:
         self._engine = engine
@@ -56,7 +56,7 @@ class UnhostedRuns:
         self._locks = WeakValueDictionary[AddressableReference, asyncio.Lock]()
 
     def message_in(self, call: ActorCall) -> messages.Message | None:
-        """Return what a call asks, if its type is missing."""
+        """Parse a call's request about a run. Return None if a node hosts the type, or it is no such request."""
         if call.transaction is not None or self._engine.missing.is_hosted(call.reference.addressable_type):
             return None
         with suppress(OrbitError, LookupError, TypeError, ValueError):
@@ -86,7 +86,11 @@ class UnhostedRuns:
 
 
 class _Edit(RunWriter):
-    """What one call changes in an actor. life: its record, which is claimed only if anything changes."""
+    """The changes that one call makes to the runs of an actor whose class no node hosts.
+
+    Args:
+        record: the actor's saved record, which is claimed only if anything changes.
+    """
 
     def __init__(self, engine: Engine, records: Records, actor: AddressableReference, record: Life) -> None:
         activation = Activation(actor, record, record.state or b"", now=0.0)
@@ -97,7 +101,10 @@ class _Edit(RunWriter):
         self._terminated: RunRow | None = None
 
     async def apply(self, message: messages.Message, method: str | None) -> RunView | None:
-        """See `UnhostedRuns.serve`. method: the workflow that a caller has named."""
+        """Buffer the changes for a request, and return its answer, or None if it needs the actor's code.
+
+        `method` is the workflow that a caller has named, or None for an internal call.
+        """
         match message:
             case RunRequest() if self._record.version:
                 run = expect_run(self.reference, await self.rows.run(message.run_id), message, method)
@@ -128,7 +135,7 @@ class _Edit(RunWriter):
         return None
 
     async def _tidy_up(self, message: messages.Message, run_id: str) -> bool:
-        """Serve a scheduled call about a run. Return False if the call must stay."""
+        """Serve a scheduled call about a run. Return False if the call must stay scheduled until a host appears."""
         run = await self.rows.run(run_id)
         if run is None:  # if the run still has its own call, a rename has moved the run, and will move the calls
             return not await self.records.recorded(self.reference, run_call_name(run_id))

@@ -1,4 +1,4 @@
-"""The pending requests of a run, by what each waits for, so that no event costs a look at all of them."""
+"""Indexes a run's pending requests by what each waits for, so that no event has to scan all of them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ _Entry = tuple[int, int, Request]
 
 
 class Agenda:
-    """The requests of one replay. Its dicts are OrderedDicts, because a plain dict is slow to find its first key."""
+    """The pending steps, timers, waits and children of one replay, indexed by due time or signal name.
+
+    It uses OrderedDicts, because a plain dict is slow to find its first key.
+    """
 
     def __init__(self) -> None:
         #: A heap of the steps that need an attempt.
@@ -36,7 +39,7 @@ class Agenda:
         self._added = 0
 
     def add(self, request: Request) -> None:
-        """Add a request, or a step for its next attempt."""
+        """Add a new request, or add a step again for its next attempt."""
         self._added += 1
         if request.kind is _STEP:
             heappush(self.steps, (request.due, self._added, request))
@@ -51,7 +54,7 @@ class Agenda:
             self.slots[request.signal] = request
 
     def remove(self, request: Request) -> None:
-        """Note that a request takes no signal any more."""
+        """Remove a request from the indexes of signals, so that it receives no signal any more."""
         self.children.pop(request.signal, None)
         self.slots.pop(request.signal, None)
         waits = self.waits.get(request.signal, {})
@@ -61,13 +64,13 @@ class Agenda:
                 del self.waits[request.signal]
 
     def taker_of(self, signal: str) -> Request | None:
-        """Return the request that gets the next signal of a name."""
+        """Return the request that receives the next signal with this name, or None."""
         if signal.startswith(CHILD):
             return self.children.get(signal) or self.slots.get(signal)
         return next(iter(self.waits.get(signal, ())), None)
 
     def next_time(self) -> int:
-        """Drop ended requests from the front of both heaps, and return the earliest time in them."""
+        """Return when the next step or timer is due, or NEVER or AT_ONCE. It also drops ended requests at the front."""
         earliest = NEVER
         for heap in (self.steps, self.timers):
             while heap and heap[0][2].on_end is None:
@@ -77,9 +80,9 @@ class Agenda:
         return earliest
 
     def hasten_retries(self, now: int) -> bool:
-        """Let the steps be due that were put off at a later time than now, since the clock was set back.
+        """Make those steps due at once whose retry was scheduled before the clock was set back.
 
-        Return whether the first step was one of them. The others are looked at only then.
+        Only if the first step is such a step are the others examined. Return whether it was.
         """
         if not self.steps or not _was_put_off_after(self.steps[0], now):
             return False
@@ -89,13 +92,13 @@ class Agenda:
         return True
 
     def expired(self, now: int) -> Request | None:
-        """Return the sleep or wait whose time was up first."""
+        """Return the sleep or wait with the earliest deadline if that has passed, or else None."""
         if self.timers and self.timers[0][0] <= now:
             return self.timers[0][2]
         return None
 
     def take_out(self, step: Request) -> None:
-        """Take a step, wherever it stands."""
+        """Remove a step from the heap of steps, even if it is not the first."""
         self.steps[:] = sorted(entry for entry in self.steps if entry[2] is not step)
 
 

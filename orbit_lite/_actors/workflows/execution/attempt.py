@@ -62,7 +62,7 @@ MIN_OUTAGE_PAUSE: Final = 100
 _MAX_OUTAGE_PAUSE: Final = 60_000
 #: The least pause of a step that waits for a deploy. It is long enough for the run to save why it waits.
 _MIN_DEPLOY_PAUSE: Final = 2_000
-#: Milliseconds before a step runs again that has met an outage of the database. The pause is saved, so that is back.
+#: Milliseconds before a step runs again after a database outage. Saving the pause proves that the database is back.
 _PAUSE_AFTER_OUTAGE: Final = 500
 #: Seconds between two attempts at most, unless `backoff` itself is longer.
 _MAX_BACKOFF: Final = 3_600.0
@@ -93,10 +93,13 @@ def _texts_of(error: BaseException) -> tuple[str, str]:
 
 
 class StepAttempt(ABC):
-    """The base of the kinds of attempts. `run` needs a task of its own.
+    """The base class for one attempt at a step. It prepares the attempt, and handles failures and retries.
+
+    `run` needs its own task.
 
     Args:
-        mark: says which children the run had started when the step fell due. The step waits for their starts.
+        start_order: the step's number from `ChildStarts.next_order`. The step waits until earlier children have
+            started.
     """
 
     #: What the step waits for in other actors, once `run` has begun.
@@ -199,13 +202,13 @@ class StepAttempt(ABC):
 
     @abstractmethod
     def _is_own(self, error: BaseException) -> bool:
-        """Return whether an exception of `_perform` is the step's, and not that of its actor or node."""
+        """Return whether an exception from `_perform` is a failure of the step, rather than of its actor or node."""
 
     async def _after_commit(self) -> None:  # noqa: B027  # only steps with actors have a commit of their own
-        """Do what must follow the step's commit, before the step counts as ended."""
+        """Finish any work that must follow the step's commit, before the step counts as ended. A hook."""
 
     def _outage_pause(self, error: BaseException) -> int:
-        """Return the least milliseconds until the next attempt if the cluster could not serve this one; else 0."""
+        """Return the minimum pause in ms before the next attempt if the cluster has caused `error`, or else 0."""
         return 0
 
     def _retries(self) -> int:
@@ -223,7 +226,7 @@ class StepAttempt(ABC):
 
     @property
     def problem(self) -> str:
-        """For which child, thread or busy actor the step waits, if any."""
+        """A message that names the child, thread or busy actor for which the step waits, or ""."""
         if self._waits_for_child:
             return f"the {self.request} waits for the start of {self._progress.starts.awaited}"
         if self._late_thread:
@@ -263,7 +266,7 @@ class StepAttempt(ABC):
         return self._is_wanted()
 
     async def _let_run_look(self) -> bool:
-        """Wait until the run has looked for its cancellation and other events. Return whether the step may begin.
+        """Wait until the run has checked for a cancellation and other events. Return whether the step may begin.
 
         A run takes events only between two outcomes, so its steps must leave a gap between them.
         """
@@ -301,7 +304,7 @@ class StepAttempt(ABC):
             raise _Unsaved(error.message + advice) from error
 
     def _outcome(self, event: StepEvent) -> StepRow:
-        """Return the row of the step's outcome, which has its place in the ledger's line from now on."""
+        """Create the row for the step's outcome, and reserve its place in the order in which outcomes are delivered."""
         request = self.request
         row = self._ledger.row_for(request, event)
         if self._row is None:
@@ -325,13 +328,13 @@ class StepAttempt(ABC):
         return isinstance(error, ChildNotStarted) if self._waits_for_child else self._is_own(error)
 
     def _as_told(self, error: BaseException) -> BaseException:
-        """Return the exception that the code gets for one that has ended the attempt."""
+        """Return the exception that the workflow sees for `error`. An expired time limit gets its own message."""
         if self._limit.expired() and isinstance(error, builtins.TimeoutError):
             return TimeoutError(f"the {self.request} did not end in {self._seconds:g} s", retryable=False)
         return error
 
     def _describe(self, raised: BaseException) -> Report:
-        """Return all that another process needs to save a failure. The exception itself could not travel whole."""
+        """Return a `Report` from which another process can save this failure, as exceptions cannot be sent whole."""
         public = raised.as_public() if isinstance(raised, _Unsaved) else raised
         told = self._as_told(public)
         problem, error = texts_of(told)
@@ -345,7 +348,10 @@ class StepAttempt(ABC):
         )
 
     def _has_failed_request(self, error: BaseException) -> bool:
-        """Return whether the cluster has failed a request. Those of a worker process show only in its exception."""
+        """Return whether the cluster has failed any request that the step's function has made.
+
+        For a function in a worker process, only its exception shows that.
+        """
         refusals = [link for link in chain_of(error) if isinstance(link, OrbitError) and not is_answer(link)]
         return self.waits.has_failed_request or bool(refusals)
 
@@ -386,7 +392,7 @@ class StepAttempt(ABC):
             awaited = WaitsForDeploy(f"the node of an actor has other code: {error}")
             pause = min(max((now - request.began) // 2, _MIN_DEPLOY_PAUSE), _MAX_OUTAGE_PAUSE)
             self._put_off(awaited, calls or [], now=now, pause=pause)
-        elif min_pause:  # nor was that
+        elif min_pause:  # this does not count as an attempt either
             pause = min(max((now - request.began) // 2, min_pause), _MAX_OUTAGE_PAUSE)
             self._put_off(error, calls or [], now=now, pause=pause)
         elif self._number <= self._retries() and not is_applied and self._is_worth_retry(error):
@@ -406,7 +412,10 @@ class StepAttempt(ABC):
         return True
 
     def _keep_failure(self, row: StepRow, sequel: str) -> None:
-        """Log the attempt's traceback, and write it beside the step's row. sequel: what happens next, for the log."""
+        """Log a failed attempt's traceback, and save it in its own row.
+
+        `sequel` tells the log what happens next, such as "the workflow gets its exception".
+        """
         host = self._host
         request = self.request
         run = self._ledger.run
@@ -432,9 +441,12 @@ class StepAttempt(ABC):
         host.rows.save_step_failure(run, row, failure)
 
     async def _let_earlier_event_pass(self) -> bool:
-        """Let the run first take what came before the failure. Return False if there is nothing. In a turn.
+        """Let the run first handle any event that arrived before the step failed. Call it in a turn.
 
-        If that cancels the step, the code gets the cancellation in place of the failure, as under plain asyncio.
+        If that event cancels the step, the code gets the cancellation instead of the failure, as under plain asyncio.
+
+        Returns:
+            False if there is no such event.
         """
         progress = self._progress
         if self._host.engine.is_draining or not await progress.waiting.has_event_before(self._failed_at):
@@ -459,13 +471,13 @@ class StepAttempt(ABC):
             return False
 
     def _put_off(self, error: BaseException, calls: list[MadeCall], *, now: int, pause: int) -> None:
-        """Write that the same attempt is made again after a pause, in milliseconds."""
+        """Schedule the step again after `pause` milliseconds, without counting the failed attempt."""
         row = self._postpone(error, calls, attempts=self._number - 1, due=now + pause)
         facts = str(self._host), quote(self._ledger.run.id), self.request, pause / 1000, row.problem
         _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *facts)
 
     def _postpone(self, error: BaseException, calls: list[MadeCall], *, attempts: int, due: int) -> StepRow:
-        """Write that the step runs again at a time, and return its row."""
+        """Write the step's row as "retrying" at the time `due`, and return the row."""
         run = self._ledger.run
         row = self._ledger.row_for(self.request, StepEvent.POSTPONE)
         row.attempts = attempts

@@ -1,4 +1,4 @@
-"""Sees to it that a waiting parent never hangs without saying why.
+"""Ensures that a waiting parent run never hangs without saying why.
 
 The end of a child comes as a signal. If a deletion or a restore has lost that signal, or the child cannot start, only
 the child's row tells. So the parent checks those rows, at growing intervals, and shows the first problem as its own.
@@ -30,7 +30,11 @@ _MAX_INTERVAL: Final = 86_400_000
 
 
 class ChildWatch:
-    """The checks of one execution. problem: what the run's last check has found."""
+    """Periodically reads the rows of a waiting run's children, to find lost ends and failed starts.
+
+    Args:
+        problem: the message that the run's last check has left, or "".
+    """
 
     def __init__(self, services: Services, notifications: Notifications, problem: str) -> None:
         self._services = services
@@ -40,7 +44,7 @@ class ChildWatch:
         self.troubled: list[Request] | None = None
 
     async def update(self, ledger: Ledger, children: Collection[Request], now: int) -> None:
-        """Check on the open children of a run, if that is due."""
+        """Check on a run's open children if a check is due or was requested, and update `problem`."""
         run = ledger.run
         if not children:
             run.look = 0
@@ -68,7 +72,7 @@ class ChildWatch:
         self.troubled = []
 
     async def _check(self, ledger: Ledger, requests: list[Request]) -> None:
-        """Take the ends that no signal has brought, repeat the starts that have failed, and note what else is wrong."""
+        """Read the children's rows. Deliver lost ends of children, retry failed starts, and record other problems."""
         host = self._services.host
         run = ledger.run
         may_restart = self._notifications.child_check == RESTART_CHILDREN

@@ -26,7 +26,7 @@ from orbit_lite.model._actor_text import actor_to_text
 
 
 class Claims:
-    """Keeps the claims of a run equal to the open calls of one replay."""
+    """Gets and frees the queue slots for a run's calls of queued workflows, with one claim row for each open call."""
 
     def __init__(self, queueing: Queueing, ledger: Ledger, agenda: Agenda) -> None:
         self._queueing = queueing
@@ -44,12 +44,12 @@ class Claims:
         return bool(self._changed) or self._may_have_leftovers
 
     def hear(self, signal: str) -> None:
-        """Note a signal, which may tell of a slot."""
+        """If a signal belongs to a call that waits for a slot, have the next `update` check that call."""
         if signal in self._queued:
             self._changed[self._queued[signal]] = None
 
     def hold_back(self, request: Request) -> bool:
-        """Keep a step or a call until the call around it has a slot. Return False if it need not wait."""
+        """Delay a step or inner call until the queued call around it has a slot. Return False if it need not wait."""
         call = call_around(request)
         if call is None or self._ledger.replay.is_cancelled:  # cleanup must not wait for a slot
             return False
@@ -65,7 +65,10 @@ class Claims:
         return [ChildRun(actor, claim.method, claim.id, signal="", key="") for claim in claims if claim is not None]
 
     async def update(self) -> None:
-        """Save a batch of the changes. The outcomes of all steps must be written. Raises OrbitError."""
+        """Create and delete claims for a batch of the calls that have changed. Raises OrbitError.
+
+        The outcomes of all steps must be written first.
+        """
         await self._host.saved()  # the lender of a new claim is read from the store
         await self._host.turn(self._update)
 
@@ -118,7 +121,7 @@ class Claims:
         return claim
 
     def _let_go(self, call: Request) -> None:
-        """Note that a call no longer waits for a slot."""
+        """Record that a call no longer waits for a slot, and release the steps and inner calls that it has delayed."""
         if call.queued_call.claim is not None:
             self._queued.pop(self._ledger.signal_of(call), None)
         for request in self._held_back.pop(call, ()):

@@ -1,4 +1,7 @@
-"""What an execution does about steps that keep their outcomes, although their objects hold other data."""
+"""Handles completed steps whose function or objects hold other data in a replay than when the step ran.
+
+Such a step keeps its saved outcome. The new data are either saved as accepted, or cause a warning.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ _ROWS_PER_TURN: Final = 8
 
 
 async def accept_if_cancelled(host: RunHost, run: RunRow, rows: Sequence[StepRow]) -> None:
-    """Let a cancellation accept other data, as `resume` does: a pause would only cost the run its cleanup."""
+    """Let a cancelled run accept step data that a deploy has changed, as `resume` would.
+
+    A pause would only keep the run from cleaning up.
+    """
     program = host.program
     is_deployed = any(row.program not in ("", program) for row in rows)
     if is_deployed and await host.rows.first_signal(run, CANCEL):
@@ -31,7 +37,10 @@ async def accept_if_cancelled(host: RunHost, run: RunRow, rows: Sequence[StepRow
 
 
 async def keep_outcomes(ledger: Ledger) -> None:
-    """Save the data that `resume` has accepted, so that no later deploy pauses for them. Warn of all other data."""
+    """Save the changed step data that `resume` has accepted, so that no later deploy pauses the run for them.
+
+    Log a warning for all other changed data.
+    """
     program = ledger.replay.history.program
     accepted: list[tuple[StepRow, StepRow | None]] = []
     for request, row in ledger.replay.comparison.differences:

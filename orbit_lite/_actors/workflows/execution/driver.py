@@ -57,11 +57,13 @@ _ATTEMPTS: Final[dict[Place, type[StepAttempt]]] = {
 
 
 class Driver:
-    """Drives the code of one replay.
+    """Runs the loop that serves a workflow's code: it saves requests, begins steps and delivers outcomes.
 
     Args:
-        under_way: gets each attempt while it runs.
-        leave: takes the execution off its actor's list, so that the next event begins a new execution.
+        progress: runs the code and saves outcomes.
+        child_watch: checks on children while the run waits.
+        under_way: the set in which each attempt is listed while it runs.
+        leave: removes the execution from its actor's list, so that the next event begins a new execution.
         since: when the run began to run.
     """
 
@@ -87,7 +89,7 @@ class Driver:
         self._agenda = progress.waiting.agenda
 
     async def drive(self) -> bool:
-        """Do what the code asks for. Return True once it asks for no more, and False to leave memory."""
+        """Serve the code's requests. Return True once the code has stopped, or False if the run is to leave memory."""
         progress = self.progress
         replay = self._ledger.replay
         ledger = self._ledger
@@ -154,7 +156,10 @@ class Driver:
         return False
 
     async def _hold_new_children(self) -> bool:
-        """Let the children that clean up wait for late threads, as steps do. Return whether they have waited."""
+        """Delay a cancelled run's new children until its abandoned step functions have ended.
+
+        Steps that clean up wait in the same way. Return whether there was a wait.
+        """
         late = await self.progress.late_threads() if any(map(_is_new_child, self._ledger.unsaved)) else {}
         if late:
             await asyncio.wait(late)
@@ -174,7 +179,7 @@ class Driver:
                 self._begin_attempt(step)
 
     def _adopt_effects(self) -> None:
-        """Go on with the outside steps that the last execution has left, if the code waits for them."""
+        """Take over the step functions and outcomes that the last execution has left; cancel any not awaited."""
         effects = self._host.engine.effects.take(self._host.reference, self._run.id)
         if not effects:
             return
@@ -228,7 +233,7 @@ class Driver:
             self._stops.apply_soon(stop)
 
     def interrupt(self, numbers: set[int]) -> None:
-        """Cancel the attempts at the steps of these rows, for a stop that the code cannot get yet."""
+        """Cancel the attempts at the steps with these row numbers, before the code has seen the run's cancellation."""
         if not self.progress.waiting.has_unread_cancel:
             return
         with_effect = {attempt.request for attempt in self._under_way if attempt.has_outside_effect}
@@ -262,7 +267,7 @@ class Driver:
     # ------------------------------------------------------------ signals and times
 
     async def _take_event(self, _: ActorCall) -> None:
-        """Write the unsaved rows, and then the first thing that the run has waited for, if any. In a turn."""
+        """Write the unsaved rows, and then take the earliest signal or timeout, if any. It runs in a turn."""
         host = self._host
         ledger = self._ledger
         run = self._run
@@ -296,7 +301,10 @@ class Driver:
         self._host.schedule_recovery(run.id, self.since)
 
     async def _wait_on_disk(self, due: int) -> bool:
-        """Save that the run waits, until a time at most. Return whether the execution goes on."""
+        """Save the run as "waiting", with a wake-up at `due`. Return False if the execution is to leave memory.
+
+        A run with many steps stays in memory for a while, to spare a replay.
+        """
         host = self._host
         run = self._run
         steps = self._ledger.next_number - run.first

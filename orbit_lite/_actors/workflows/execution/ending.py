@@ -36,10 +36,10 @@ _MAX_FAILURE_PROBLEM: Final = 2_000
 
 
 class Ending:
-    """Ends one execution's work on a run.
+    """Saves how a run's code has stopped in one execution: the run pauses, starts over or ends.
 
     Args:
-        leave: takes the execution off its actor's list. It is called in the turn that halts the run.
+        leave: removes the execution from its actor's list. It is called in the turn that pauses or ends the run.
     """
 
     def __init__(self, host: RunHost, halting: Halting, run: RunRow, leave: Callable[[], None]) -> None:
@@ -66,7 +66,7 @@ class Ending:
     # ------------------------------------------------------------ a pause
 
     async def pause_for_mismatch(self, replay: Replay, mismatch: Mismatch) -> None:
-        """Pause a run whose code does not fit, and put into its row what `resume` will do about that."""
+        """Pause a run whose code no longer matches its saved steps, and save what `resume` will have to do."""
         run = self._run
         is_disputed = mismatch.kind is MismatchKind.OTHER_DATA
         run.was_warned |= mismatch.kind is MismatchKind.OTHER_PYTHON
@@ -85,7 +85,12 @@ class Ending:
         await self.pause(problem, waits_for_code=mismatch.kind is not MismatchKind.OTHER_PYTHON)
 
     async def pause(self, problem: str, *, waits_for_code: bool = False) -> None:
-        """Pause the run, or end it if it was cancelled while it was paused. waits_for_code: see `RunRow.may_fit`."""
+        """Pause the run, or end it if it was cancelled while it was paused.
+
+        Args:
+            problem: the reason, for people.
+            waits_for_code: a deploy of other code should try the run again; see `RunRow.may_fit`.
+        """
         run = self._run
         run.unfit = [self._host.program] if waits_for_code else []
         await self._host.turn(partial(self._write_pause, problem), is_durable=True)
@@ -115,7 +120,7 @@ class Ending:
     # ------------------------------------------------------------ a new round
 
     async def start_over(self, ledger: Ledger, arguments: str) -> None:
-        """Give the run new arguments, and delete its steps."""
+        """Prepare the run to start over: save its new arguments, and delete its steps."""
         host = self._host
         run = self._run
         replay = ledger.replay
@@ -143,13 +148,13 @@ class Ending:
     # ------------------------------------------------------------ the end
 
     async def finish(self, ledger: Ledger) -> None:
-        """Save how the code has ended, unless the commit of its last step has, and tell those who wait."""
+        """Save the run's outcome, unless its last step's commit has done so, and tell the run's callers and queue."""
         if self._run.status not in ENDED:
             await self._host.save(partial(self.write_end, ledger), is_durable=True)
         self._halting.announce(self._run, is_durable=True)
 
     def write_end(self, ledger: Ledger) -> None:
-        """Write how the code has ended, with its last rows, in a turn."""
+        """Write the run's outcome and its last step rows. Call it in a turn."""
         run = self._run
         error = self._mark_outcome(ledger.replay)
         ledger.write_rows()
@@ -159,7 +164,7 @@ class Ending:
         self._leave()
 
     def _mark_outcome(self, replay: Replay) -> BaseException | None:
-        """Put into the run's row how its code has ended. Return the exception if it has failed."""
+        """Set the run's status and result from how its code has ended. Return the exception if the run has failed."""
         run = self._run
         if replay.misuse is None and replay.main.cancelled():
             mark_cancelled(self._host, run, "cancelled")

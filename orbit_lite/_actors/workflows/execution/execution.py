@@ -52,14 +52,14 @@ class Origin(Enum):
     NEW = auto()
     #: Something has come for the run, or the last execution has handed it over.
     WOKEN = auto()
-    #: The last execution has ended without a word.
+    #: The last execution has ended without saving why, as in a crash.
     LOST = auto()
     #: The last execution has left effects; see `activation.effects`.
     INTERRUPTED = auto()
 
 
 def new_replay(host: RunHost, run: RunRow, rows: Sequence[StepRow], findings: Findings) -> Replay:
-    """Begin a workflow's code. Raises OrbitError with the reason for a pause."""
+    """Create a replay of a run's code against its saved rows. Raises OrbitError if the run must pause instead."""
     engine = host.engine
     method = host.cell.actor_type.methods.get(run.method)
     if method is None or not is_workflow(method.function):
@@ -81,13 +81,14 @@ def new_replay(host: RunHost, run: RunRow, rows: Sequence[StepRow], findings: Fi
 
 
 class Execution:
-    """One run in memory.
+    """A run while it is in memory: it loads the run's rows, replays its code, and continues the run.
 
     A turn creates it, and that turn may still be rolled back. So the execution reads the run only after that turn.
 
     Args:
-        listed: the executions of the actor, by their runs' ids. The caller adds this execution, which removes itself.
-        restart: begins another execution of the run.
+        origin: why the execution begins.
+        listed: the actor's executions, by run id. The caller adds this execution, which removes itself when it ends.
+        restart: begins another execution of the run with an id.
     """
 
     def __init__(
@@ -127,19 +128,19 @@ class Execution:
 
     @property
     def is_parked(self) -> bool:
-        """Whether the run's row does not say that it runs, so that no recovery is scheduled."""
+        """Whether the run is in memory although its saved status is not "running", so it has no recovery call."""
         return self.run is not None and self.run.status is not RunState.RUNNING
 
     @property
     def problem(self) -> str:
-        """What the run or one of its steps waits for in memory, if anything."""
+        """A message on what the run or one of its steps waits for in memory, or ""."""
         if self._host.engine.suspects.must_wait(self.tasks):
             return "it was lost with its node several times, and waits while other such runs go on one at a time"
         return next(filter(None, (attempt.problem for attempt in list(self.under_way))), "")
 
     @property
     def has_attempts(self) -> bool:
-        """Whether a step runs now, or is not saved yet."""
+        """Whether a step is running, or a request or outcome is not saved yet."""
         if self._driver is None:
             return False
         ledger = self._driver.progress.ledger
@@ -147,18 +148,18 @@ class Execution:
 
     @property
     def has_seen_cancel(self) -> bool:
-        """Whether the code has got the run's cancellation, if any, and the requests that it has dropped are saved."""
+        """Whether the code has received any cancellation of the run, and the requests it has dropped are saved."""
         if CANCEL in self.notifications.unread:
             return False
         return self._driver is None or not self._driver.progress.ledger.unsaved
 
     def interrupt(self, numbers: set[int]) -> None:
-        """Cancel the attempts at the steps of these rows, for a stop that the code cannot get yet."""
+        """Cancel the attempts at the steps with these row numbers, before the code has seen the run's cancellation."""
         if self._driver is not None:
             self._driver.interrupt(numbers)
 
     def stop(self) -> None:
-        """End at once."""
+        """Stop the execution at once, by cancelling its tasks."""
         self.tasks.stop()
 
     def _leave(self) -> None:
@@ -204,7 +205,10 @@ class Execution:
         host.deactivate_if_unused()
 
     async def _load(self, rows: list[StepRow], _: ActorCall) -> bool:
-        """Set `run`, unless it must not go on, and put its steps into `rows`. Return True to get another turn."""
+        """Read the run into `self.run` and its steps into `rows`. Return True if loading needs another turn.
+
+        `self.run` stays None if the run must not continue here.
+        """
         host = self._host
         services = self._services
         run = await host.rows.run(self._run_id)
@@ -247,7 +251,10 @@ class Execution:
         return True
 
     async def _wait_among_suspects(self) -> bool:
-        """Wait for the run's turn or its cancellation, if it is a suspect. Return False if the node drains first."""
+        """If the run may have crashed nodes, wait until it is the first suspect in line, or is cancelled.
+
+        Return False if the node drains first.
+        """
         engine = self._host.engine
         while engine.suspects.must_wait(self.tasks) and CANCEL not in self.notifications.unread:
             if engine.is_draining:
@@ -257,7 +264,10 @@ class Execution:
         return True
 
     async def _is_elsewhere(self, run: RunRow) -> bool:
-        """Return whether a stranger executes the run. Its recovery tells that node of what has come for the run."""
+        """Return whether a node of another cluster on the same database (a stranger) executes the run.
+
+        The run's recovery call then tells that node of anything that has arrived for the run.
+        """
         database = self._host.cell.shared.database
         if database is None or self._origin is Origin.NEW:
             return False
@@ -266,7 +276,7 @@ class Execution:
         return run.id in await database.runs_of_strangers(self._host.reference)
 
     def _is_loss_explained(self, rows: Sequence[StepRow]) -> bool:
-        """Return whether the database or a lease has ended the last execution, so the run is under no suspicion."""
+        """Return whether a database fault or a lost lease, and not the run, has ended its last execution."""
         host = self._host
         is_runner = host.runner and any(row.runner == host.runner for row in rows)
         if is_runner and host.engine.effects.has_lost_lease(host.reference, self._run_id):
@@ -277,7 +287,10 @@ class Execution:
         return had_outage(database, AFTERMATH)
 
     async def _exchange_receipts(self, run: RunRow, rows: Sequence[StepRow]) -> bool:
-        """Write the rows of some receipts that earlier executions have left. Return False if there are none."""
+        """Replace a batch of receipts from earlier executions by the step rows that they carry.
+
+        Return False if there are no receipts.
+        """
         outcomes = await self._services.receipts.left_by(run)
         if not outcomes:
             return False

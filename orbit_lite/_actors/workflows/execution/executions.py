@@ -17,7 +17,11 @@ _MAX_WOKEN: Final = 200
 
 
 class Executions:
-    """The executions of one activation. by_run: by the ids of their runs."""
+    """Starts, wakes and stops the executions (runs in memory) of one active actor.
+
+    Attributes:
+        by_run: the executions, by run id.
+    """
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -40,7 +44,10 @@ class Executions:
         self._host.engine.telemetry.run_changed(self._host.reference, run)
 
     def wake(self, run_id: str, *, origin: Origin = Origin.WOKEN, signal: str = "") -> None:
-        """Have a run go on, and look for a signal of this name. In a turn."""
+        """Wake a run: notify its execution, or begin one. Call it in a turn.
+
+        With `signal`, the run also looks for a signal of that name.
+        """
         host = self._host
         execution = self.by_run.get(run_id)
         if execution is None:
@@ -54,13 +61,13 @@ class Executions:
             self.notify(run_id, signal)
 
     def notify(self, run_id: str, signal: str) -> None:
-        """Have a run look for a signal of this name, if the run is in memory."""
+        """Tell a run's execution to look for a signal with this name. Do nothing if the run is not in memory."""
         execution = self.by_run.get(run_id)
         if execution is not None:
             execution.notifications.notify(signal)
 
     async def wake_for_signal(self, run_id: str, signal: str) -> None:
-        """Wake a run that has got a signal, if the run would take that. In a turn."""
+        """Wake a run that has received a signal, if the run may be waiting for it. Call it in a turn."""
         host = self._host
         execution = self.by_run.get(run_id)
         if execution is not None:
@@ -80,7 +87,7 @@ class Executions:
 
     @property
     def wait_for_next_node(self) -> bool:
-        """Whether a drain has stopped a run that has more to do."""
+        """Whether a drain has stopped an unfinished run, which now waits for its actor to move to another node."""
         return any(execution.tasks.is_stopped for execution in self.by_run.values())
 
     def discard(self, run_id: str) -> Execution | None:
@@ -106,7 +113,7 @@ class Executions:
         return None
 
     def close(self) -> None:
-        """Stop all executions. If the actor can still save, their runs go on at once, wherever the actor lives next."""
+        """Stop all executions. If the actor can still commit, the runs continue at once on the actor's next node."""
         for run_id, execution in list(self.by_run.items()):
             if not self._host.turns.commits.is_alive:
                 execution.tasks.fail()

@@ -67,11 +67,11 @@ _INTERRUPTED: Final = texts_of(InvocationFailed("the step was interrupted after 
 
 
 class _NoSlot(Exception):
-    """The step's transaction has yielded, and must wait for the slot of an actor that it calls; see `Slots`."""
+    """The step's transaction has aborted, and must wait for a slot of an actor that it calls; see `Slots`."""
 
 
 class _ClusterAttempt(StepAttempt):
-    """Waits until the step's actors have room."""
+    """The base of attempts at steps that change actors. It waits until those actors admit another step."""
 
     _holds_actors = True
     _slots: Slots
@@ -85,7 +85,7 @@ class _ClusterAttempt(StepAttempt):
 
     @abstractmethod
     async def _run_admitted(self) -> None:
-        """Run the step, which has its slot. Raises _NoSlot."""
+        """Run the step, now that it has its slot. Raises _NoSlot if it must wait for another actor's slot."""
 
     async def _perform(self) -> None:
         engine = self._host.engine
@@ -129,7 +129,7 @@ class _ClusterAttempt(StepAttempt):
         return row
 
     async def _after_commit(self) -> None:
-        """Wait until the stops that the step has saved have reached all descendants."""
+        """Wait until any cancellations and terminations by the step have reached all descendant runs."""
         self._call.holds_actors = False
         for wait in self._call.afterwards:
             self._waits_for_stop = True
@@ -152,7 +152,7 @@ class _ClusterAttempt(StepAttempt):
 
 
 class _InTurn(_ClusterAttempt):
-    """Runs the step in a turn of the run's actor."""
+    """The base of attempts that run their step in a turn of the run's own actor."""
 
     #: The exception that the step has raised in its turn.
     _raised: BaseException | None = None
@@ -160,7 +160,7 @@ class _InTurn(_ClusterAttempt):
 
     @abstractmethod
     async def _run_in_turn(self, call: ActorCall) -> None:
-        """Run the step's function, and write its outcome. call: that of the turn."""
+        """Run the step's function, and write its outcome. `call` is the call whose turn this is."""
 
     async def _run_admitted(self) -> None:
         host = self._host
@@ -171,7 +171,11 @@ class _InTurn(_ClusterAttempt):
             await host.turn(partial(self._take_turn, may_give_way=False), is_step=True)
 
     async def _take_turn(self, call: ActorCall, *, may_give_way: bool) -> bool:
-        """Run the step, unless an event goes first. Return True if the step then wants another turn."""
+        """Run the step in this turn, unless the run must first handle a cancellation, signal or timeout.
+
+        Returns:
+            True if the step has given way to such an event, and wants another turn.
+        """
         if self._slot_timer is not None:
             self._slot_timer.cancel()
         if not self._tries:
@@ -237,7 +241,7 @@ class MethodAttempt(_InTurn):
             host.step_in_turn = ""
 
     def _note_contention(self, began: float) -> None:
-        """Count the steps that wait for the actor, and the runs that wait to be created."""
+        """Report how many steps and launches have waited for the actor during this step; see `Contention`."""
         host = self._host
         function = self.request.function
         if getattr(function, "__self__", None) is not host.cell.instance or is_workflow(function):
@@ -248,9 +252,10 @@ class MethodAttempt(_InTurn):
         host.contention.note(self.request.name, method, began=began, ended=host.loop.time(), waiting=waiting)
 
     def _write_interrupted(self, calls: list[MadeCall]) -> None:
-        """Write the outcome that counts if a transaction of the method commits, and the method itself does not.
+        """Write a provisional "interrupted" failure as the step's row, before the method runs.
 
-        Such a transaction commits this row, and with it that the method must not run again.
+        If a transaction of the method commits and the method itself does not, that transaction commits this row. The
+        row then keeps the method from running again.
         """
         self._row = None  # an earlier try of this turn was rolled back
         row = self._outcome(StepEvent.FAIL)
@@ -264,7 +269,7 @@ class MethodAttempt(_InTurn):
 
 
 class _Transacting(_ClusterAttempt):
-    """Runs the step's function as a transaction, whose commit has the step's row."""
+    """The base of attempts that run their step as a transaction, whose commit includes the step's row."""
 
     #: The latest try of the transaction.
     _transaction: LocalRun | None = None
@@ -276,7 +281,7 @@ class _Transacting(_ClusterAttempt):
         """Make the step's outcome a part of its transaction."""
 
     def _prepare(self, transaction: LocalRun) -> None:
-        """Set up a try of the transaction, before the step's function."""
+        """Configure the transaction before each try of the step's function."""
         transaction.save = partial(self._commit, transaction.outside)
 
     @property
@@ -326,7 +331,7 @@ class _Transacting(_ClusterAttempt):
         return super()._outage_pause(error) or (MIN_OUTAGE_PAUSE if self._is_outage(error) else 0)
 
     def _is_outage(self, error: BaseException) -> bool:
-        """Return whether the cluster could not serve the transaction."""
+        """Return whether the transaction has failed because of the cluster, rather than the step's function."""
         has_timeout = self._step.timeout is not None
         if self._limit.expired():
             # Several tries under one limit mean that the cluster, and not the function, has used up the time.

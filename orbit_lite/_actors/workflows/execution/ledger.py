@@ -52,7 +52,11 @@ _RowChange = tuple[StepRow, StepRow | None]
 
 
 class Ledger:
-    """The rows of one replay's requests. next_number: that of the run's next row."""
+    """Creates and numbers the rows for a run's requests, and delivers their outcomes to the code in row order.
+
+    Args:
+        next_number: the number of the run's next row.
+    """
 
     def __init__(self, host: RunHost, run: RunRow, replay: Replay, next_number: int) -> None:
         self.host = host
@@ -68,18 +72,18 @@ class Ledger:
         self.unsaved: list[Request] = []
         #: A wait or sleep that needs no row for as long as it is the only request.
         self.lone: Request | None = None
-        #: Learns of each outside step whose result gets its row.
+        #: Is called for each outside step whose result is written to its row.
         self.on_outcome_written: Callable[[Request], None] = lambda _: None
         self._has_database = host.cell.shared.database is not None
         #: The first row of the newest request. To overwrite that row costs less than to replace it.
         self._newest: StepRow | None = None
-        #: The times at which the last outcome had come, and the run could not go on from it yet.
+        #: The time span during which the last outcome had arrived, but the run could not continue from it yet.
         self._delayed = range(0)
 
     # ------------------------------------------------------------ names
 
     def name_of(self, request: Request) -> str:
-        """Return what tells a request from all others, in all runs."""
+        """Return a name for a request that is unique among the requests of all runs."""
         return full_name(self.run, request.kind, request.name, request.count)
 
     def key_of(self, request: Request) -> str:
@@ -89,13 +93,13 @@ class Ledger:
         return key_for(self.name_of(request))
 
     def _child_id(self, request: Request) -> str:
-        """Return the id of a request's child. A saved id counts, since the rename of a job renames its steps."""
+        """Return the run id of a request's child. A saved id wins, because renaming a job also renames its steps."""
         if request.row is not None and request.row.child is not None:
             return request.row.child.id
         return child_id(self.run, request.name, request.count)
 
     def attempt_of(self, request: Request) -> tuple[str, str, int, int]:
-        """Return what tells the next attempt at a step from all others, and from one with other arguments."""
+        """Return a key that identifies the next attempt at a step, including the step's arguments."""
         row = request.row
         if row is None:
             return self.name_of(request), request.digest, 0, 0
@@ -111,11 +115,11 @@ class Ledger:
         return name
 
     def claim_id(self, request: Request) -> str:
-        """Return the id of the claim for a slot's request."""
+        """Return the id of the claim: the row that represents a call of a queued workflow in its queue."""
         return self.run.uid + CLAIM + self.key_of(request)
 
     def child_of(self, request: Request) -> ChildRun:
-        """Return the run that a request starts."""
+        """Return the description of the child run that a request starts."""
         run_id = self._child_id(request)
         target = request.child.target.for_run(run_id)
         placement = target.placement
@@ -135,7 +139,7 @@ class Ledger:
     # ------------------------------------------------------------ making rows
 
     def row_for(self, request: Request, event: StepEvent) -> StepRow:
-        """Return the run's next row, for a request after an event."""
+        """Create a row with the run's next number, which shows a request's state after `event`. It is not saved yet."""
         earlier = request.row
         status = STEP_TRANSITIONS[None if earlier is None else earlier.status][event]
         row = StepRow(request.kind, request.name, request.count, self.next_number, status, request.digest)
@@ -154,7 +158,10 @@ class Ledger:
         return row
 
     def date(self, request: Request | None, row: StepRow, came: int) -> None:
-        """Put into a row when its outcome came. That counts as before all outcomes that the code had yet to get."""
+        """Set `row.came`, the time at which a request's outcome has arrived.
+
+        The time is moved back to before all outcomes that the code had not received by then.
+        """
         if came in self._delayed:
             came = self._delayed.start - 1
         if any(other is not request for other in self.line):
@@ -167,12 +174,15 @@ class Ledger:
     # ------------------------------------------------------------ the line of outcomes
 
     def reserve(self, request: Request) -> None:
-        """Give a request the last place in the line, because its outcome gets the next number."""
+        """Reserve the last place in the delivery order for a request's outcome, whose commit is not decided yet."""
         self.line.pop(request, None)
         self.line[request] = None
 
     def settle(self, request: Request, row: StepRow | None) -> None:
-        """Note the row that an attempt has saved, if any."""
+        """Record how an attempt has ended. `row` is the row that it has saved, or None.
+
+        An outcome fills the request's reserved place in the delivery order. Anything else frees that place.
+        """
         if row is not None and row.is_outcome and request in self.line:
             self.line[request] = row
             request.row = None
@@ -183,12 +193,15 @@ class Ledger:
             request.due = row.due
 
     def confirm(self, request: Request) -> None:
-        """Free the place of an outcome that the code has got before its commit. It counts as delivered only now."""
+        """Free the reserved place of an outcome that the code has received before its commit had ended.
+
+        The outcome counts as delivered only from now on.
+        """
         del self.line[request]
         self._delayed = range(self._delayed.start, self.host.now())
 
     def deliver(self) -> None:
-        """Give the results their numbers, and give the replay the outcomes whose time has come."""
+        """Number the new results of outside steps, and deliver all outcomes that no undecided commit precedes."""
         for step, result, stamp in self.results:
             if step.row is not None and step in self.replay.pending:
                 self._complete(step, step.row, result, stamp)
@@ -202,7 +215,7 @@ class Ledger:
             self.replay.offer(request, row)
 
     def _complete(self, step: Request, earlier: StepRow, result: str, stamp: str) -> None:
-        """Make the outcome of an outside step."""
+        """Create the "completed" row of an outside step, and deliver it or queue it for delivery."""
         if earlier is self._newest and earlier.number == self.next_number - 1 and not earlier.is_added:
             outcome = earlier
             outcome.status = STEP_TRANSITIONS[earlier.status][_COMPLETE]
@@ -224,7 +237,7 @@ class Ledger:
     # ------------------------------------------------------------ signals and times, in a turn
 
     def write_cancellation(self, signal: Signal) -> None:
-        """Write that the code gets the run's cancellation now."""
+        """Write the row which records that the code receives the run's cancellation at this point."""
         row = StepRow(StepKind.CANCEL, "cancel", 1, self.next_number, at=self.host.now())
         self.next_number += 1
         self._write_outcome(None, row, signal.came or signal.at)
@@ -264,7 +277,7 @@ class Ledger:
     # ------------------------------------------------------------ the unsaved rows, in a turn
 
     def fitting(self) -> int:
-        """Return how many of the unsaved requests one turn takes."""
+        """Return how many of the unsaved requests fit into one turn's commit."""
         size = 0
         for count, request in enumerate(self.unsaved):
             size += _BYTES_PER_ROW
@@ -277,7 +290,7 @@ class Ledger:
         return len(self.unsaved)
 
     def write_rows(self) -> None:
-        """Write as many outcomes, new requests and cancelled requests as fit, and tell the children among them."""
+        """Write as many unsaved outcomes and requests as fit into the turn, and start or cancel their child runs."""
         if self.line:  # a request that seems new or cancelled may have an outcome by now
             return
         count = self.fitting() if len(self.unsaved) > 2 else 2  # any two fit
@@ -303,18 +316,21 @@ class Ledger:
             self.host.rows.save_steps(self.run, changes)
 
     def write_lone(self) -> None:
-        """Give the lone request its row."""
+        """Write the row of a wait or sleep that was left unsaved while it was the run's only request."""
         if self.lone is not None and self.lone.row is None and self.lone in self.replay.pending:
             self.host.rows.save_step(self.run, *self._renew_row(self.lone, _START))
         self.lone = None
 
     def write_runner(self, row: StepRow, runner: str) -> None:
-        """Let the row of an open step name another process, or none."""
+        """Save in an open step's row which process runs the step; "" for none."""
         row.runner = runner
         self.host.rows.save_step(self.run, row, None)
 
     async def disown_steps(self) -> None:
-        """Save that this process runs no step, so that the next home need not ask it. No attempt may be under way."""
+        """Remove this process's name from the rows of open steps, so that the actor's next node need not ask it.
+
+        No attempt may be under way.
+        """
         own = self.host.runner
         rows = [step.row for step in self.replay.pending if own and step.row is not None and step.row.runner == own]
 
@@ -339,7 +355,7 @@ class Ledger:
         return row, earlier
 
     def _renew_row(self, request: Request, event: StepEvent) -> _RowChange:
-        """Give a request its next row, which stays the request's `row`."""
+        """Replace `request.row` by a new row for the state after `event`. Return the new row and the old row."""
         earlier = request.row
         row = self.row_for(request, event)
         row.due = request.due

@@ -27,11 +27,13 @@ _MAX_CHARACTERS: Final = 400_000
 
 @dataclass(slots=True)
 class _Sent:
-    """A call of this attempt.
+    """A call of an actor that the current attempt at a step has made.
 
     Attributes:
+        callee: the actor and the method, as text.
+        digest: the `call_digest` of the arguments.
         changes_only_itself: the callee is durable, and its method awaits nothing.
-        result: as JSON text; empty while the call has no reply.
+        result: the result as JSON text; empty while the call has no reply.
     """
 
     call: ActorCall
@@ -42,7 +44,11 @@ class _Sent:
 
 
 class MadeCalls:
-    """The calls of one attempt. earlier: the calls of the attempts before it."""
+    """Records the actor calls of one attempt at a step, and answers repeated calls from earlier attempts.
+
+    Args:
+        earlier: the calls that earlier attempts have made, with their results.
+    """
 
     def __init__(
         self, find_type: Callable[[str], ActorDefinition | None], records: Records, earlier: list[MadeCall]
@@ -55,7 +61,11 @@ class MadeCalls:
         self._sent: list[_Sent] = []
 
     async def make(self, call: ActorCall, send: Callable[[], Awaitable[Json]]) -> Json:
-        """Return the result that an earlier attempt has got, or else make the call. Raises Misuse."""
+        """Return the result that an earlier attempt has got for this call, or else make the call by `send`.
+
+        Raises:
+            Misuse: an earlier attempt has called the same method with other arguments.
+        """
         name = call.reference.addressable_type
         actor_type = self._find_type(name) or proxied_type(name)  # other nodes may host the class
         method = None if actor_type is None else actor_type.methods.get(call.method)
@@ -86,9 +96,10 @@ class MadeCalls:
         return result
 
     async def to_save(self) -> list[MadeCall] | None:
-        """Return `StepRow.calls` after a failure; None if the calls are too large. Raises OrbitError.
+        """Return the calls to save in a failed step's row, or None if they are too large. Raises OrbitError.
 
-        A callee's kept answer shows that a call without a reply has run, and its lack that a method has only read.
+        If the callee has a stored answer, even a call without a reply has run. If it has none, the method has only
+        read.
         """
         records = self._records
         calls = list(self._earlier)

@@ -1,4 +1,4 @@
-"""What has reached an execution from outside. The signals themselves are rows; this only says where to look."""
+"""Wakes an execution when something arrives for its run. Signals are rows; a notification only has their name."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from orbit_lite._actors.workflows.activation.children import CHECK_CHILDREN, RES
 
 
 class Notifications:
-    """The notifications of one execution."""
+    """The wake-up event of one execution, with the names of the signals that it has yet to read."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -20,7 +20,7 @@ class Notifications:
         self._woken: asyncio.Future[None] | None = None
 
     def notify(self, signal: str | None = None) -> None:
-        """Have the execution look at the time, and for a signal of this name."""
+        """Wake the execution, so that it checks its timers. With `signal`, it also looks for a signal of that name."""
         if signal is not None:
             self.unread[signal] = None
             if signal in (CHECK_CHILDREN, RESTART_CHILDREN) and self.child_check != RESTART_CHILDREN:

@@ -21,11 +21,14 @@ _REFUSAL: Final = re.compile(
 
 
 class WaitsForDeploy(Exception):
-    """A step must wait until the node of an actor has the caller's code. That counts as no attempt."""
+    """A step must wait until the callee's node runs the same code as the caller. This counts as no attempt."""
 
 
 def needs_deploy(error: BaseException, find_type: Callable[[str], ActorDefinition | None]) -> bool:
-    """Return whether a node has refused a method, or a number of arguments, that this program's class takes."""
+    """Return whether an error shows that the callee's node runs other code than this program.
+
+    That is so if the node has refused a method, or a number of arguments, that this program's class accepts.
+    """
     if isinstance(error, BaseExceptionGroup):
         return all(needs_deploy(inner, find_type) for inner in error.exceptions)
     refusal = _REFUSAL.search(error.message) if isinstance(error, InvocationFailed) else None

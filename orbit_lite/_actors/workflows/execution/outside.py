@@ -22,7 +22,7 @@ from orbit_lite.errors import InvocationFailed, has_met_outage
 
 
 class OutsideAttempt(StepAttempt):
-    """Awaits a coroutine function, or runs a plain function on a thread."""
+    """An attempt at a step that is no actor method: it awaits a coroutine, or runs a function on a thread."""
 
     #: The JSON text of the step's result.
     _result: str | None = None
@@ -88,7 +88,7 @@ class OutsideAttempt(StepAttempt):
             self.has_outside_effect = False
 
     async def _become_runner(self, row: StepRow) -> bool:
-        """Let the step's row name this process. Return whether the step may begin."""
+        """Save in the step's row that this process runs the step. Return whether the step may begin."""
         own = self._host.runner
 
         def write() -> None:
@@ -104,7 +104,7 @@ class OutsideAttempt(StepAttempt):
         self._is_saving = False
 
     async def _begin_effect(self) -> None:
-        """Call the function so that its outcome can reach another execution."""
+        """Call the step's function, and record the call as an `Effect` that a later execution can take over."""
         effect = Effect(self._ledger.run.id, self._ledger.attempt_of(self.request), asyncio.current_task())
         effect.has_begun = self._step.is_async
         effect.form = self.request.form
@@ -125,7 +125,7 @@ class OutsideAttempt(StepAttempt):
             effect.has_read_key = self.request.has_read_key
 
     async def _adopt(self, effect: Effect) -> None:
-        """Take the outcome of a function that an earlier attempt has called, and that was not saved."""
+        """Wait for a function that an earlier execution has called, and use its outcome as this attempt's outcome."""
         self.has_outside_effect = True
         if effect.task is not None:
             await asyncio.wait([effect.task])
@@ -155,7 +155,7 @@ class OutsideAttempt(StepAttempt):
             self._jobs.may_begin = None
 
     def _may_begin(self, task: asyncio.Task[None]) -> bool:
-        """Return whether the function gets the thread or the worker that has become free."""
+        """Return whether the step's function should still begin, now that a thread or worker process is free."""
         if task.cancelling() or not self._is_wanted():
             return False
         self.has_outside_effect = True

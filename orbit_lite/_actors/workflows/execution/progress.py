@@ -59,7 +59,7 @@ _ENDED_BY_SIGNAL: Final = (StepKind.WAIT, StepKind.CHILD, StepKind.SLOT)
 
 
 class Progress:
-    """Moves the code of one replay on, and decides which rows each commit gets.
+    """Advances a workflow's code with the outcomes of its steps, and decides which rows go into each commit.
 
     Args:
         restart: begins another execution of the run.
@@ -100,7 +100,7 @@ class Progress:
     # ------------------------------------------------------------ from outcomes to new requests
 
     def run_code(self) -> None:
-        """Give the code all outcomes that it may have, and run it until it waits."""
+        """Deliver all outcomes that are ready to the workflow's code, and run the code until it waits again."""
         ledger = self.ledger
         if ledger.results or ledger.line:
             ledger.deliver()
@@ -108,7 +108,7 @@ class Progress:
             pass
 
     def take_requests(self) -> None:
-        """Put the code's new and cancelled requests on the agenda, and among the unsaved rows."""
+        """Collect the requests that the code has made or cancelled: update the agenda, and queue their rows."""
         ledger = self.ledger
         replay = self._replay
         unsaved = ledger.unsaved
@@ -150,7 +150,10 @@ class Progress:
             self._host.follow_step(run, row, [run.ticket, slot_holder(request, run).ticket], is_cancelled=True)
 
     async def late_threads(self) -> dict[asyncio.Future[None], str]:
-        """Return the ends of the functions that have outlived their steps and whose grace lasts, with their names."""
+        """Return a future, with a display name, for each function of the run that still runs after its step ended.
+
+        Functions whose grace period is over are left out.
+        """
         uid = self.ledger.run.uid
         jobs = self._host.cell.shared.threads.of_steps(lambda step: step.run == uid)
         if jobs:
@@ -162,11 +165,11 @@ class Progress:
     # ------------------------------------------------------------ the commit of a step's transaction
 
     def commit(self, request: Request, outcome: StepRow, changes: ChangeSet) -> Awaitable[None] | None:
-        """Let the code go on from a transaction's result, and commit that with the transaction's changes.
+        """Commit a step's transaction, and let the code continue at once, so that its next rows join the same commit.
 
         Returns:
-            The commit, which fails as `Records.commit` does. None if the code must wait: then the caller commits the
-            changes, which have the outcome, as they are.
+            The commit, which fails as `Records.commit` does. None if the code must not continue early: then the caller
+                commits `changes`, which contain the outcome, as they are.
         """
         if not self._is_next(request) or not self._can_only_fail_by_fault(changes):
             return None
@@ -200,7 +203,10 @@ class Progress:
         return ledger.run.id not in self.services.stops.pending
 
     def _can_only_fail_by_fault(self, changes: ChangeSet) -> bool:
-        """Return whether no rule can refuse a commit, it has room, and nothing must come right after it."""
+        """Return whether only a fault, such as a crash, can make this commit fail.
+
+        The commit must also have room for more rows, and no other work may be due right after it.
+        """
         activation = self._host.turns.activation
         if changes.nested or activation.state is None or activation.has_written() or self._host.cell.mailbox.depth:
             return False
@@ -241,7 +247,7 @@ class Progress:
     # ------------------------------------------------------------ the end of an attempt
 
     def settle(self, request: Request, row: StepRow | None) -> None:
-        """Note the row that an attempt has saved, if any. Without an outcome, the step goes back on the agenda."""
+        """Record the row that an attempt has saved, if any. A step without an outcome goes back on the agenda."""
         if self.is_committing:
             self.is_committing = False
             self.ledger.confirm(request)

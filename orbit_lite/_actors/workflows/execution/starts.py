@@ -25,12 +25,18 @@ _MAX_PAUSE = 0.5
 
 
 class ChildNotStarted(Exception):
-    """A step must wait for a child whose start has failed. That counts as no attempt."""
+    """A step cannot begin because the start of an earlier child run has failed. This counts as no attempt."""
 
 
 @dataclass(slots=True)
 class _Start:
-    """A start that may not have been delivered. Its times are values of `ChildStarts._clock`."""
+    """A child run's start that may not have been delivered yet.
+
+    Attributes:
+        added: the value of `ChildStarts._clock` when the child was added.
+        failed: that clock's value when the start was last seen to fail; 0 if it was not.
+        problem: the message of that failure.
+    """
 
     added: int
     failed: int = 0
@@ -38,7 +44,7 @@ class _Start:
 
 
 class ChildStarts:
-    """The starts of one execution's children."""
+    """Tracks which child runs of one execution may not have started yet, so that later steps can wait for them."""
 
     def __init__(self, ledger: Ledger) -> None:
         self.unconfirmed: OrderedDict[Request, _Start] = OrderedDict()
@@ -48,23 +54,26 @@ class ChildStarts:
         self._lock = asyncio.Lock()  # one step looks, and the steps behind it use what it has found
 
     def add(self, request: Request) -> None:
-        """Note a child for which the code waits, and forget the oldest ones if they have ended."""
+        """Record a child that the code has requested, and forget the oldest children if they have ended."""
         while self.unconfirmed and next(iter(self.unconfirmed)) not in self._ledger.replay.pending:
             self.unconfirmed.popitem(last=False)
         self._clock += 1
         self.unconfirmed[request] = _Start(self._clock)
 
     def next_order(self) -> int:
-        """Return the time for `wait`, for a step that is due. All children up to now must have their rows."""
+        """Return a sequence number that orders a due step after all children so far; pass it to `wait`.
+
+        Those children must have their rows already.
+        """
         self._clock += 1
         return self._clock
 
     async def wait(self, began: int, callee: AddressableReference | None, is_wanted: Callable[[], bool]) -> None:
-        """Wait until the earlier children have runs. Raises ChildNotStarted or OrbitError.
+        """Wait until the children that were requested before a step have started. Raises ChildNotStarted or OrbitError.
 
         Args:
-            began: the step's `mark`. The commits up to then must be durable.
-            callee: the actor that the step calls. A child that needs a deploy holds up only the calls of its actor.
+            began: the step's number from `next_order`. The commits up to then must be durable.
+            callee: the actor that the step calls. A child that needs a deploy delays only the calls of its own actor.
             is_wanted: ends the wait by returning False.
         """
         async with self._lock:
@@ -83,7 +92,7 @@ class ChildStarts:
                     raise ChildNotStarted(f"{child} cannot start yet: {start.problem}")
 
     async def _watch(self, request: Request, start: _Start, child: ChildRun, is_wanted: Callable[[], bool]) -> None:
-        """Wait until a start is delivered or fails. If it has failed before, have it tried again at once."""
+        """Wait until a child's start is delivered or fails. If it has failed before, retry it at once."""
         host = self._ledger.host
         read_calls = partial(host.records.recorded, host.reference, child.call_name)
         start.problem = ""

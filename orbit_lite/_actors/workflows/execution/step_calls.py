@@ -43,7 +43,7 @@ def current_key() -> str:
 
 
 class StepCall(ActorCall):
-    """The caller of the calls that a step makes beside its actor. It holds no turn, so those calls may come back."""
+    """The pseudo-call in whose name a step calls actors. It holds no turn, so callees may call the run's actor."""
 
     __slots__ = ("holds_actors", "source")
 
@@ -51,18 +51,18 @@ class StepCall(ActorCall):
     source: tuple[str, int]
 
     def identify(self) -> str:
-        """Work out the id at its first use: most steps need none."""
+        """Return the call's id, which is computed on first use because most steps need none."""
         if not self.id:
             name, attempt = self.source
             self.id = f"{key_for(name)}/{attempt}"
         return self.id
 
     def add_job(self, job: Job) -> None:
-        """Keep no job: the actor does not wait for a step's threads."""
+        """Ignore a thread's job: the actor does not wait for a step's threads."""
 
 
 class ReceiptedStepCall(StepCall):
-    """The same for a step whose transaction may commit a receipt."""
+    """A `StepCall` whose transaction may save the step's row as a receipt; see `activation.receipts`."""
 
     __slots__ = ()
 

@@ -23,7 +23,11 @@ _log = logging.getLogger("orbit_lite.actors")
 
 
 class RunTasks:
-    """The tasks of one execution. on_stop: is called when they are first stopped."""
+    """The asyncio tasks of one execution of a run. If any task fails, all are stopped.
+
+    Args:
+        on_stop: is called once, when the tasks are first stopped.
+    """
 
     def __init__(self, host: RunHost, run_id: str, on_stop: Callable[[], None]) -> None:
         self._host = host
@@ -38,7 +42,7 @@ class RunTasks:
         self.effects: dict[Request, Effect] = {}
 
     def spawn(self, work: Callable[..., Awaitable[None]], context: Context, *arguments: object) -> asyncio.Task[None]:
-        """Like `Tasks.spawn`, without its two callbacks for each step."""
+        """Start `work(*arguments)` as a task of the execution. It spares the two callbacks that `Tasks.spawn` adds."""
         task = create_task(self._guarded(work, *arguments), name=self._name, context=context, loop=self._host.loop)
         self._all[task] = None
         return task
@@ -69,11 +73,11 @@ class RunTasks:
 
     @property
     def is_current(self) -> bool:
-        """Whether the running task is among them. `stop` does not cancel that task."""
+        """Whether the running task belongs to this execution. `stop` does not cancel the running task."""
         return asyncio.current_task() in self._all
 
     def note_written(self, request: Request) -> None:
-        """Note that the running turn has written how the attempt at a step has ended."""
+        """Record that the running turn has written a step's outcome, which is then remembered until it is durable."""
         effect = self.effects.pop(request, None)
         if effect is not None:
             self._host.written_effects.add(effect)
@@ -87,7 +91,7 @@ class RunTasks:
         )
 
     def let_go(self, *, has_store_failed: bool = False) -> None:
-        """End the execution, and keep its effects if the next execution can take them."""
+        """End the execution, but keep its step functions and their outcomes if a later execution can take them over."""
         begun = [effect for effect in self.effects.values() if effect.has_begun]
         if self._host.engine.effects.keep(self._host.cell, begun, has_store_failed=has_store_failed):
             for effect in begun:

@@ -23,7 +23,7 @@ _POSITION_BYTES: Final = 8
 
 
 class Waiting:
-    """The waits of one replay."""
+    """Delivers signals, children's ends, queue slots and timeouts to a run's code, in their order of arrival."""
 
     def __init__(self, services: Services, ledger: Ledger, notifications: Notifications) -> None:
         self._host = services.host
@@ -41,19 +41,19 @@ class Waiting:
 
     @property
     def has_unread_cancel(self) -> bool:
-        """Whether the run may have a cancellation that it has not looked at."""
+        """Whether a cancellation may have arrived that the run has not read yet."""
         return CANCEL in self._notifications.unread and self._run.id not in self._stops.inherited
 
     @property
     def may_have_event(self) -> bool:
-        """Whether a time is up, or a signal or a child's end may have come, and the code does not know. In a turn."""
+        """Whether a timeout, a signal or a child's end may be waiting for delivery to the code. Use it in a turn."""
         agenda = self.agenda
         if (agenda.waits or agenda.children) and (self._notifications.unread or self._host.rows.inbox):
             return True
         return bool(agenda.timers) and agenda.expired(self._host.now()) is not None
 
     async def has_event_before(self, time: int) -> bool:
-        """Return whether the run has yet to take a stop, a signal or the end of a time that came earlier. In a turn."""
+        """Return whether a stop, signal or timeout from before `time` is still undelivered. Call it in a turn."""
         stop = self._stops.of_run(self._run.id)
         if (stop is not None and stop.came < time) or self.agenda.expired(time - 1):
             return True
@@ -66,7 +66,10 @@ class Waiting:
         return False
 
     async def take_first(self) -> None:
-        """Write the one thing that has happened first, if any. A cancellation goes before all else. In a turn."""
+        """Write the row for the earliest undelivered signal or timeout, if any. Call it in a turn.
+
+        A cancellation goes before everything else.
+        """
         rows = self._host.rows
         if rows.inbox:
             await self._inbox.distribute()
@@ -109,7 +112,10 @@ class Waiting:
         return None
 
     def _oldest_signal(self) -> tuple[Request, ReceivedSignal] | None:
-        """Return the oldest signal that a request waits for. Its name is unread again, since more may follow."""
+        """Return the oldest signal that a request waits for, with that request, or None.
+
+        The signal's name is flagged as unread again, since more signals of that name may follow.
+        """
         while self._arrivals:
             _, _, name = heappop(self._arrivals)
             received = self._read.pop(name)
