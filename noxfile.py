@@ -39,7 +39,7 @@ GATE = f"gate or ((smoke or not slow) and not ({OWN}))"
 SHORT_ON_PYPY = ("tests/converters", "tests/raft", "tests/rpc/client/test_pool.py", "tests/rpc/server/test_serving.py")
 SHORT_ON_NEWEST = ("tests/values", "tests/actors/workflows/replay")
 #: The session `marks` repeats the short tests of these paths: those of workflows, and of clocks that are set.
-WITH_MARKS = ("tests/actors/workflows", "tests/actors/scheduled", "tests/actors/queues", "tests/jobs")
+WITH_DORMANT = ("tests/actors/workflows", "tests/actors/scheduled", "tests/actors/queues", "tests/jobs")
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
 PYPY_JIT = "threshold=10000,function_threshold=16000,trace_eagerness=2000"
@@ -274,7 +274,7 @@ def plain(session: nox.Session) -> None:
 def marks(session: nox.Session) -> None:
     """Run the short tests of workflows and clocks without timed recoveries, as on a node with many runs."""
     session.install(".[testing]", *groups("test", "peers"))
-    run_in_workers(session, "--marks", *(session.posargs or ["-m", SHORT, *WITH_MARKS]))
+    run_in_workers(session, "--dormant", *(session.posargs or ["-m", SHORT, *WITH_DORMANT]))
 
 
 @nox.session

@@ -75,7 +75,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--all-seeds", action="store_true", help="run the tests marked `seeds` with all their seeds")
     parser.addoption("--uvloop", action="store_true", help="run async tests under uvloop, unless they choose a loop")
     parser.addoption("--eager-tasks", action="store_true", help="give new event loops asyncio.eager_task_factory")
-    parser.addoption("--marks", action="store_true", help="give running runs no timed recoveries, as on a busy node")
+    parser.addoption("--dormant", action="store_true", help="give running runs no timed recoveries, as on a busy node")
     parser.addoption(
         "--files-with",
         metavar="MARKER,...",
@@ -203,10 +203,10 @@ def _eager_tasks(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 @pytest.fixture(scope="session", autouse=True)
-def _marks(request: pytest.FixtureRequest) -> Iterator[None]:
+def _dormant_recoveries(request: pytest.FixtureRequest) -> Iterator[None]:
     """Reach the nodes of this process."""
     with pytest.MonkeyPatch.context() as patch:
-        if request.config.option.marks:
+        if request.config.option.dormant:
             patch.setattr("orbit_lite._actors.workflows.activation.recoveries._MAX_TIMED", 0)
         yield
 

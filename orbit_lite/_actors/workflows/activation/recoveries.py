@@ -5,7 +5,7 @@ a recovery is due in a few seconds. If it finds its execution at work, it is sch
 recovery is *dormant*: it never falls due by itself, and its time stands for the actor system that has the execution.
 `control.lost_runs` fires the dormant recoveries whose executions are gone.
 
-A timed recovery also wakes its execution. No code may rely on that: the nox session `dormant` runs the tests without
+A timed recovery also wakes its execution. No code may rely on that: the option `--dormant` runs the tests without
 timed recoveries.
 """
 
