@@ -22,7 +22,7 @@ _VARIABLE = re.compile(r"\$\{?[A-Za-z_]\w*\}?|%[A-Za-z_]\w*%")
 
 
 def wide_encoding(data: bytes) -> str | None:
-    """Return UTF-16 or UTF-32 if the file begins with such a byte order mark."""
+    """Return the name of UTF-16 or UTF-32 if the data begins with that encoding's byte order mark, or else None."""
     return next((name for name, boms in _BOMS.items() if data.startswith(boms)), None)
 
 

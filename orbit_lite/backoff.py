@@ -67,7 +67,7 @@ class Redial:
         self.failures += 1
 
     def opened(self, now: float, draw: float) -> float:
-        """Return the time until which a new connection must last to count as a success."""
+        """Return the time until which a newly opened connection must stay open to count as a successful dial."""
         return now + self._backoff.after(self.failures + 1, draw)
 
     def lasted(self) -> None:

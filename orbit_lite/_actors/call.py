@@ -189,10 +189,11 @@ class ActorCall:
         self._cancels = 0
 
     def identify(self) -> str:
-        """Return the call's id; empty if it has none and nobody can repeat the call that it is part of.
+        """Return the call's id. If it has none, first derive an id from the call whose method makes this call.
 
-        The id derives from the caller's id, so that a method that runs again makes its calls under the same ids. Calls
-        to the same method of the same actor are counted.
+        So a method that runs again makes its calls under the same ids. A counter tells apart its calls to the same
+        method of the same actor. The result is empty if no enclosing call has an id either: then nobody can repeat
+        them.
         """
         if self.id or self.caller is None:
             return self.id
@@ -302,10 +303,9 @@ class ActorCall:
         self.jobs = tuple(job for job in self.jobs if job.done is not done)
 
     def is_own_thread(self) -> bool:
-        """Return whether the running code works for a thread of this call's blocking methods.
+        """Return whether the running code is in, or acts for, a thread that runs a blocking function of this call.
 
-        Raises:
-            CommitRefused: it does, but that thread was abandoned.
+        Raises CommitRefused if the code belongs to such a thread, but the thread was abandoned.
         """
         job = current_job.get()
         if job is None or job not in self.jobs:

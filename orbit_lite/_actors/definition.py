@@ -76,7 +76,9 @@ class ActorDefinition:
         return method
 
     def canonical(self, reference: AddressableReference, method: str) -> AddressableReference:
-        """Return the reference with a key of this type's kind: callers send plain integers as 64-bit keys.
+        """Return the reference with its integer key converted to the kind of integer that this actor type declares.
+
+        Callers send every plain integer as a 64-bit key.
 
         Raises InvocationFailed (INVALID_ARGUMENT, not executed) for a key of another kind.
         """

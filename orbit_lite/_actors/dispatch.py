@@ -584,7 +584,7 @@ class Dispatcher:
         self._in_flight.take_back(call)
 
     def _retry_now(self) -> None:
-        """End the pauses of calls whose node did not answer: a node is gone, so its actors can get new homes."""
+        """Wake the calls that pause before a retry, because a node is gone and its actors can now run elsewhere."""
         gone = self._node_gone
         self._node_gone = asyncio.Event()
         gone.set()
@@ -725,7 +725,10 @@ def _sent(call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: fl
 
 
 def is_new_work() -> bool:
-    """Return whether the running code belongs to no running method, so that a node that drains refuses its calls."""
+    """Return whether the running code is outside any running actor method.
+
+    A draining node refuses the calls of such code.
+    """
     call = current_call.get()
     return call is None or call.is_over
 

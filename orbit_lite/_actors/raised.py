@@ -101,7 +101,7 @@ def write_exception(
 def saved_name(cls: type) -> tuple[str, str]:
     """Return the module and name under which an exception class is saved.
 
-    Runs save these names, so those of the library's classes must not change when its files move.
+    Workflow runs save these names, so the names of the library's exception classes must not change when its files move.
     """
     if cls.__module__.startswith("orbit_lite.") and "._" in cls.__module__:
         name = cls.__qualname__.lstrip("_")
@@ -123,15 +123,20 @@ def _written(cls: type, key: str, value: object, attributes: dict[str, Any]) -> 
 
 
 def _cut(value: object) -> tuple[str, str]:
-    """Return the short text that replaces a value, and the conversion `_CUT`.
+    """Return a short text to send in place of an exception's value, and the tag `_CUT` that says it was replaced.
 
-    Only a string is quoted. Another object's text may hold what the actor's author never meant to send.
+    A string is shortened. Any other object gives only its type's name, because its text may hold what the actor's
+    author never meant to send.
     """
     return quote(value, 100) if isinstance(value, str) else f"<{type(value).__name__}>", _CUT
 
 
 def _annotation(cls: type, how: str) -> Any:
-    """Return the type that an entry of `_FORMS` names: a plain type, or an attribute's or parameter's annotation."""
+    """Return the type by which a value of the exception class `cls` is converted to and from JSON.
+
+    `how` is an entry of `_FORMS`: the name of a plain type, or a dot and the name of an annotated attribute or
+    constructor parameter.
+    """
     if not how.startswith("."):
         return _TYPES.get(how, Any)
     if (hint := hint_of(cls, how[1:], None)) is not None:

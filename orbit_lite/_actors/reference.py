@@ -841,7 +841,7 @@ class ActorContext(ActorAccess):
 
 
 def context_for(cell: Cell) -> ActorContext:
-    """Return the context for a cell's new instance."""
+    """Create the `context` attribute for a new instance of the cell's actor."""
     shared = cell.shared
     context = ActorContext(
         cell.reference, shared.node_id, shared.caller, cell.lifecycle.reactivate, epoch=cell.epoch or None

@@ -260,7 +260,7 @@ class ActorRegistry:
         return added[-1]
 
     def _register_here(self, cls: type, given: Mapping[str, Any]) -> None:
-        """Add a class that every shard registers for itself, so `on_register` does not get it."""
+        """Register an actor class without calling `on_register`, because every shard registers this class itself."""
         self._add(cls, given, None)
 
     def _add(
@@ -295,7 +295,7 @@ class ActorRegistry:
         return cast("ActorType | None", self._catalog.types.get(addressable_type))  # only `_add` adds any
 
     def key_kind(self, addressable_type: str) -> KeyKind:
-        """Return the kind of key as which to read a key given as text: the type's declared kind, or else STRING."""
+        """Return how to parse a key of this actor type from text: as its declared key kind, or else as STRING."""
         return self._declared_kind(addressable_type) or KeyKind.STRING
 
     def _declared_kind(self, addressable_type: str) -> KeyKind | None:
@@ -327,9 +327,10 @@ def _home(cls: type) -> str:
 
 
 def _prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
-    """Return the method that runs an actor's operations of a two-phase commit, and leaves it in a prepared state.
+    """Build the method by which an actor serves the prepare phase of a two-phase commit.
 
-    It takes the transaction's name and a list of [method, data].
+    That method takes the transaction's name and a list of [method, data] operations. It runs them, and their changes
+    are saved as prepared.
     """
 
     async def prepare(instance: Any, transaction: str, operations: Sequence[tuple[str, Json]]) -> None:
@@ -350,7 +351,10 @@ def _prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
 
 
 def _arguments(method: Method, data: Json) -> Sequence[Json]:
-    """Return the arguments for an operation's data: a list has them in order, an object by name."""
+    """Convert the JSON data of a two-phase commit's operation to the arguments of a method.
+
+    A list gives the arguments in order, and an object gives them by name.
+    """
     if data is None:
         return ()
     if isinstance(data, list):

@@ -169,8 +169,8 @@ class StateCodec:
     def read(self, record: bytes | None) -> Any:
         """Decode a state from its saved bytes. For None, return a new state.
 
-        After `begin`, a read is a rollback. It then succeeds even if a validator now refuses the state, as a validator
-        may that looks at the clock.
+        Once `begin` was called, a read serves to roll the state back. It then succeeds even if a validator now refuses
+        the state, for example a validator that looks at the clock.
 
         Raises:
             SerializationError: the bytes do not fit the class.
@@ -258,7 +258,10 @@ class StateCodec:
         return all(form is None or form.plain is not None for _, form in method.takes)
 
     def drop_snapshot(self) -> None:
-        """Make the next `write` encode the state anew. A snapshot misses what a thread changes while it is taken."""
+        """Discard the snapshot by which `write` recognises an unchanged state, so that it encodes the state anew.
+
+        A snapshot can miss a change that a thread makes while the snapshot is taken.
+        """
         self._snapshot = None
 
     def _write(self, state: Any, last: bytes | None) -> bytes:

@@ -280,10 +280,11 @@ class ActorSystem(Dispatcher):
         return await self._population.leave_where(_is_elsewhere)
 
     async def move(self, references: Sequence[AddressableReference]) -> int:
-        """End actors after their running call or transaction, and release their homes. Waiting calls follow them.
+        """Deactivate actors after their running call or transaction, so that they can start on another node.
 
-        Return how many have left. An actor that stays busy for seconds is not counted, and leaves when it is free.
-        Read-only calls wait only for these seconds: the running one may be a long stream, or may wait for them.
+        Waiting calls follow the actors. Return how many actors have left within a few seconds. An actor that stays busy
+        for longer is not counted, and leaves when it is free. New read-only calls are delayed only for these seconds,
+        because the running read-only call may be a long stream, or may wait for them.
         """
         moves = {}
         for reference in references:
@@ -328,7 +329,7 @@ class ActorSystem(Dispatcher):
         await _check_records(checked)
 
     async def _check_working(self) -> None:
-        """Check the records of actors with running steps, and end those that a node of another cluster has claimed."""
+        """Deactivate each actor with running workflow steps whose record a node of another cluster has claimed."""
         working = filter(self._workflows.is_working, self._cells.values())
         await _check_records([cell for cell in working if cell.durable is not None])
 
@@ -558,7 +559,7 @@ class ActorSystem(Dispatcher):
 
 
 def threads_of(call: ActorCall) -> Threads | None:
-    """Return the threads of the system that serves a call; None if the running code is in another event loop."""
+    """Return the thread pool of the actor system that serves a call; None if this code runs in another event loop."""
     system = cast(ActorSystem, call.owner)
     return system._shared.threads if system._loop is asyncio.get_running_loop() else None
 
@@ -571,9 +572,10 @@ def _queue_class() -> type:
 
 
 def _host_queues(registry: ActorRegistry, batcher: Batcher) -> dict[type, Callable[[], object]]:
-    """Register the actor type of queues in a registry as soon as it has a queue. Return the `Hooks.makers` for it.
+    """Register the built-in actor type behind workflow queues, as soon as the registry has a queue.
 
-    A registry may serve several actor systems. So it keeps no batcher: each system makes the instances with its own.
+    Return the factories of that type's instances, for `Hooks.makers`. A registry may serve several actor systems, so it
+    keeps no batcher: each system's factory passes that system's batcher to the instances.
     """
     watchers = registry._catalog.watchers
     queues = registry._workflows.queues
@@ -597,7 +599,10 @@ async def _check_records(cells: Sequence[Cell]) -> None:
 
 
 def _is_elsewhere(cell: Cell) -> bool:
-    """Return whether an actor without an epoch belongs to another node now. `give_way` handles those with an epoch."""
+    """Return whether an actor that has no ownership epoch now belongs to another node.
+
+    The result is False for actors with an epoch, which `give_way` handles.
+    """
     return not cell.epoch and not cell.may_run()
 
 

@@ -18,7 +18,7 @@ _Result = TypeVar("_Result")
 
 
 class TracedActorSystem(ActorSystem):
-    """Creates a span for each actor call that is part of a trace. Calls from the node's own program may start one."""
+    """An actor system that creates a span for each traced call. Calls from the node's program may start a trace."""
 
     def __init__(self, tracing: Tracing, *arguments: Any, **options: Any) -> None:
         self._tracing = tracing

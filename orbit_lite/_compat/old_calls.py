@@ -123,7 +123,7 @@ def _is_old_transport(arguments: Sequence[Any], named: Mapping[str, Any]) -> boo
 
 
 def _may_give_values(arguments: Sequence[Any], named: Mapping[str, Any]) -> bool:
-    """Return whether a handler or a relay is not the node's own, so that its results may be values instead of text."""
+    """Return whether a call passes a user's own handler or relay, which may return values instead of JSON text."""
     handler, relay = _argument(arguments, named, 2, "handler"), named.get("relay")
     is_own = hasattr(handler, "run_at_once") and (relay is None or hasattr(relay, "pass_on"))
     return not is_own or hasattr(handler, "_gives_values") or hasattr(relay, "_gives_values")

@@ -71,6 +71,9 @@ def in_place_of(loop: asyncio.AbstractEventLoop, send: Callable[[bytes], bool], 
 
 
 def is_borrowing(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether this thread is acting for the sleeping loop, inside `in_place_of`. A finalizer may run there."""
+    """Return whether this thread is inside `in_place_of`, where it uses the objects of the sleeping event loop.
+
+    A finalizer may run there.
+    """
     baton = _batons.get(loop)
     return baton is not None and baton.borrower == threading.get_ident()

@@ -8,7 +8,7 @@ from orbit_lite._runtime.finalizers import AVOIDS_FINALIZERS, without_finalizer
 
 
 def settle(waiting: Iterable[asyncio.Future[Any]], outcome: object) -> None:
-    """Complete each future that is not done yet. An `outcome` that is an exception is raised; any other is returned."""
+    """Complete each future that is not done: with `outcome` as its exception if it is one, or else as its result."""
     for future in waiting:
         if future.done():
             continue
@@ -38,7 +38,7 @@ class Batched(asyncio.Future[None]):
 
 
 def when_done(future: asyncio.Future[None], listener: Callable[[asyncio.Future[None]], object]) -> None:
-    """Call `listener` when the future is done, like `add_done_callback`, but in any context."""
+    """Call `listener` when the future is done, like `add_done_callback`, but in no particular `contextvars` context."""
     try:
         future.listeners.append(listener)  # type: ignore[attr-defined]
     except AttributeError:  # it is not `Batched`, or its listeners are being told

@@ -60,7 +60,7 @@ run_handle = asyncio.Handle._run
 
 
 class FutureLike:
-    """The base of an object that a task can await like a future. A subclass sets both attributes."""
+    """The base class for objects that a task can await like a future. A subclass sets `blocks_task` and `loop`."""
 
     if not TYPE_CHECKING:  # type checkers would refuse the slots' second names
         __slots__ = ("_asyncio_future_blocking", "_loop")
@@ -169,7 +169,7 @@ def context_of_callback(frame: FrameType) -> Context:
 
 
 def asyncio_caller(frame: FrameType | None) -> object:
-    """Return `asyncio.sleep`, `wait_for` or `as_completed`, if a frame belongs to it or to one of its helpers."""
+    """Return which of `asyncio.sleep`, `wait_for` and `as_completed` a frame runs, directly or in a helper; or None."""
     while frame is not None and frame.f_globals is vars(asyncio.tasks):
         if (function := _BY_CODE.get(frame.f_code)) is not None:
             return function

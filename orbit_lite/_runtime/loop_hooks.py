@@ -97,7 +97,7 @@ def _when_tasks_are_cancelled(
 def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook | None:
     """Return the `_Hook` that wraps a loop's `close`, and install it at the first call.
 
-    Return None for a loop that a hook could not run.
+    Return None for an unknown loop with its own `run_forever`, because the hook could not run that loop to clean up.
     """
     hook = loop.close
     if isinstance(hook, _Hook) and hook in _hooks:

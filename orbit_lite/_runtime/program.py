@@ -1,4 +1,4 @@
-"""The application's own files, and a digest of them, by which a run knows that there has been a deploy."""
+"""Computes a digest of the application's own source files, by which a workflow run detects a deploy."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ if _IMITATES:
 
 
 class _SettleFuture:
-    """The callback of a wakeup whose task waits for a real future."""
+    """A callback that completes an `asyncio.Future`. A `Wakeup` uses it when its task waits for a real future."""
 
     def __init__(self, future: asyncio.Future[None]) -> None:
         self._future = future
@@ -122,7 +122,7 @@ class Wakeup(FutureLike):
                 del cancelled
 
     def cancel(self, msg: object = None) -> bool:
-        """Cancel the wait. The task continues in the loop's next turn. Return False if it already continues."""
+        """Cancel the wait, so that the task resumes in the loop's next turn. Return False if the wait has ended."""
         if self.is_done:
             return False
         self._cancelled = asyncio.CancelledError() if msg is None else asyncio.CancelledError(msg)

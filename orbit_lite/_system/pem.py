@@ -20,7 +20,7 @@ _LINE_LENGTH: Final = 64
 
 
 def encrypt_key(pem: bytes, password: bytes, vector: bytes) -> bytes:
-    """Return the first unencrypted key in a PEM text, encrypted; nothing if there is none.
+    """Encrypt the first unencrypted private key in a PEM text, and return it as PEM. Return b"" if there is none.
 
     Args:
         pem: may have other blocks, too.

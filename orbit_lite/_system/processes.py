@@ -62,7 +62,10 @@ def own_command() -> list[str]:
 
 
 def python_options() -> list[str]:
-    """Return the options for another Python that behaves as this one, and gets its `sys.path` from this one."""
+    """Return the command-line options that make a child interpreter behave like this interpreter.
+
+    They include `-P`, because the child gets its `sys.path` from this process.
+    """
     options = [f"-X{key}" if value is True else f"-X{key}={value}" for key, value in sys._xoptions.items()]
     options += [f"-W{option}" for option in sys.warnoptions]
     for flag, letter in _FLAG_LETTERS.items():
@@ -94,7 +97,7 @@ def end_as_orphan() -> NoReturn:
 
 
 def wait_for_end_of_stdin() -> None:
-    """Read stdin until it closes. A missing one counts as closed."""
+    """Read stdin until it closes. Return at once if the process has no stdin."""
     with suppress(OSError):
         while _read_when_ready(0):  # not sys.stdin, whose lock would still be held when the interpreter ends
             pass
@@ -105,7 +108,10 @@ if sys.platform == "win32":
     import msvcrt
 
     def _read_when_ready(descriptor: int) -> bytes:
-        """Read, but do not wait inside the read of a pipe: that would block each program that inherits it."""
+        """Read from a descriptor on Windows, and poll first until a pipe has data.
+
+        Waiting inside the read of a pipe would block each program that inherits the pipe.
+        """
         with suppress(OSError):  # it has closed, or is no pipe
             while not _winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))[0]:
                 time.sleep(_POLL)
@@ -118,7 +124,10 @@ if sys.platform == "win32":
         sys.exit(subprocess.call(command))  # noqa: S603
 
     def allow_restarts() -> None:
-        """Prepare `restart`. Call this first, from the main thread: on Windows it returns only in a child."""
+        """Make it possible for this program to `restart` itself. Call this first, from the main thread.
+
+        On Windows, the program starts again as a child process, and this function returns only in that child.
+        """
         handle = os.environ.pop(_PARENT_PIPE, None)
         if handle is None:
             sys.exit(_run_until_it_ends())

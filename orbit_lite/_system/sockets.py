@@ -103,7 +103,8 @@ def is_port_taken(error: BaseException | None) -> bool:
 def connect(host: str | None, port: int, timeout: float) -> socket.socket:
     """Return a connection, as `socket.create_connection` does. Raises OSError.
 
-    On Windows, `localhost` means ::1 first, and a refusal takes two seconds. Nodes listen on 127.0.0.1 by default.
+    For `localhost` on Windows, try 127.0.0.1 first, where nodes listen by default. Windows itself would try ::1 first,
+    and take two seconds to report a refusal.
     """
     if IS_WINDOWS and host == "localhost":
         with suppress(OSError):

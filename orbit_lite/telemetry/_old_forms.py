@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.telemetry`."""
+"""Keeps the deprecated ways of using `orbit_lite.telemetry` working."""
 
 from __future__ import annotations
 

@@ -137,7 +137,7 @@ def text_of(record: logging.LogRecord) -> str:
 
 
 def _fields(record: logging.LogRecord) -> Iterator[tuple[str, str | int | float | bool]]:
-    """Yield the fields from `extra`, those of FIELDS first, without those that are None."""
+    """Yield the name and value of each `extra` field of a log record that is not None. Names in FIELDS come first."""
     values = vars(record)
     if (ids := present()) is not None:
         values = {"trace_id": ids[0], "span_id": ids[1]} | values

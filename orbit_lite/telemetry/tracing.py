@@ -151,7 +151,10 @@ def recorded_moment() -> Moment | None:
 
 
 def traceparent_of(made: Any) -> str:
-    """Return a span as W3C's `traceparent`, from which another process can go on. Empty if there is no SDK."""
+    """Return a span's W3C `traceparent` header, with which another process can continue the trace.
+
+    The result is empty if no OpenTelemetry SDK is set up.
+    """
     context = made.get_span_context()
     return f"00-{context.trace_id:032x}-{context.span_id:016x}-{context.trace_flags:02x}" if context.is_valid else ""
 

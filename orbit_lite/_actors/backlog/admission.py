@@ -62,7 +62,10 @@ class Admission:
         return len(self._lines)
 
     def try_enter(self, actor: Hashable, who: object) -> bool:
-        """Take a slot if one is free. Return whether `who` has one; then `leave` must follow."""
+        """Take a free slot of an actor for the work `who`, without waiting. Return whether `who` has a slot.
+
+        After True, `leave` must follow.
+        """
         if (line := self._lines.get(actor)) is None:
             line = self._lines[actor] = _Line(self._first)
         if len(line.holders) < line.slots:

@@ -30,7 +30,10 @@ _GROUP_SECONDS: Final = 0.2
 
 
 class Strain:
-    """Detects that the event loop is overloaded, by long rounds. It measures only the rounds in which it is called."""
+    """Detects that the event loop is overloaded, by timing its rounds (iterations).
+
+    It times only the rounds in which one of its methods is called.
+    """
 
     def __init__(self) -> None:
         self._round_began: float | None = None
@@ -112,7 +115,7 @@ class PacedLine:
             loop.call_soon(self._admit, loop.time(), context=Context())
 
     def _admit(self, round_began: float) -> None:
-        """Give the next calls their turn, and begin the pause."""
+        """Let the next waiting calls begin, and start the pause that the calls behind them must wait."""
         loop = asyncio.get_running_loop()
         self._mean_round += _WEIGHT * (min(loop.time() - round_began, _MAX_PAUSE) - self._mean_round)
         places = self._group_size()

@@ -50,7 +50,8 @@ def is_accepted_work() -> bool:
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
     """Return whether the sending node has added `SPARE` seconds to a call's time limit.
 
-    An inherited deadline may have cut some of them off, so half of `SPARE` is enough.
+    An inherited deadline may have cut some of them off, so any limit above half of `SPARE` counts. Only calls of
+    transactions, steps and scheduled calls get this extra time.
     """
     return timeout > SPARE / 2 and (request.transaction is not None or is_from_accepted_work(request.call_id))
 
@@ -215,12 +216,18 @@ class Waits:
 
     @property
     def busy_actor(self) -> AddressableReference | None:
-        """An actor for which one of the attempt's calls waits here, or has waited on another node; None if none."""
+        """Return an actor that delays this attempt at a step or scheduled call, or None.
+
+        One of the attempt's calls waits for that actor on this node, or has waited for it on another node.
+        """
         calls = (call for call in self.calls if not call.is_over)
         return next((call.reference for call in calls if call.is_waiting or (call.away and self._extended)), None)
 
     def close(self) -> None:
-        """Note the end of the attempt. Tasks that it has left behind get no more time."""
+        """Stop watching calls, because the attempt at the step or scheduled call has ended.
+
+        The time limits of tasks that the attempt has left running are no longer extended.
+        """
         self.is_closed = True
         self.limits = []
         self.calls.clear()

@@ -173,7 +173,7 @@ class Cell:
         self.lifecycle: Lifecycle = Lifecycle(self)
 
     def may_run(self) -> bool:
-        """Return whether this node may run the actor now, under its epoch."""
+        """Return whether this node may run the actor now, and still under the epoch with which the cell was opened."""
         ownership = self.shared.ownership
         permit = ownership.permit()
         if permit is None:
@@ -299,13 +299,17 @@ class Cell:
     def is_locked_by(self, transaction: TransactionContext) -> bool:
         """Return whether the node's table of locks knows that the transaction has locked this actor.
 
-        It does not if the transaction's only call left just as its turn came. Then nothing else would unlock the actor.
+        The table lacks the lock if the transaction's only call stopped waiting just as it got its turn. Then nothing
+        else would unlock the actor.
         """
         is_locked = self.shared.hooks.is_locked
         return is_locked is not None and is_locked(self, transaction)
 
     def is_exclusive(self) -> bool:
-        """Return whether only this node may run the actor now. If the directory has no epochs, this is always true."""
+        """Return whether no other node may run the actor now.
+
+        If the directory of actors gives out no epochs (ownership numbers), the result is always True.
+        """
         return not self.epoch or self.may_run()
 
     def __repr__(self) -> str:

@@ -45,7 +45,7 @@ class HomeLoop:
         return self._own is not None
 
     def is_elsewhere(self) -> bool:
-        """Return whether the caller runs in another event loop than the node's."""
+        """Return whether the calling code runs in an event loop other than the node's."""
         return getattr(self._own, THREAD_ID, None) != get_ident() and asyncio.get_running_loop() is not self._loop
 
     def refusal(self, reason: str) -> ConfigurationError:

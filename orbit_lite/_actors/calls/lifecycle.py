@@ -46,7 +46,10 @@ _CLAIM_PAUSE = 0.1
 
 
 class Fate(enum.IntEnum):
-    """What happens to an activation once no call runs. During one activation, the value only rises."""
+    """What happens to an active actor once no call runs: it stays, is deactivated, or is dropped without its hook.
+
+    During one activation, the fate only moves forward in this order.
+    """
 
     STAYS = 0
     RETIRES = 1
@@ -127,13 +130,19 @@ class Lifecycle:
             self._activated()
 
     def close_unused(self) -> None:
-        """Close a cell that was made for a refused call: nothing else would ever end it."""
+        """Close the cell if its actor was never activated and no call waits for it.
+
+        Such a cell was made for a call that was then refused, and nothing else would ever close it.
+        """
         if self._mailbox.state is MailboxState.NEW and not self._mailbox.depth:
             self._mailbox.begin()
             self._close(_leaving())
 
     def _claimed(self) -> Life | None:
-        """Return the record that was claimed together with the actor's home, if any. A type with indexes gets None."""
+        """Return the actor's saved record if it was already claimed while the actor was placed on this node.
+
+        Return None if it was not, if that record is outdated, or if the actor's type has indexes.
+        """
         if self.is_outdated or self._shared.hooks.index_keys(self._type.name, None) is not None:
             return None
         return self._shared.ownership.take_claim(self._cell.reference)
@@ -195,7 +204,10 @@ class Lifecycle:
             hook.end()
 
     async def _claim(self, records: Records) -> Life:
-        """Claim the actor's record for a new activation. Raises OrbitError, or retries if the cell must stay open."""
+        """Load the actor's saved record from the store, and make the new activation its only writer.
+
+        If the store fails, raise OrbitError, or retry if the actor's cell must stay open.
+        """
         database = self._shared.database
         while True:
             self.is_outdated = False
@@ -280,7 +292,10 @@ class Lifecycle:
             self.reactivate()
 
     def supersede(self, epoch: int | None) -> None:
-        """End the activation if it began before an operator's claim with this epoch. With None, end it in any case."""
+        """End the activation if an operator has claimed the actor's record since the activation began.
+
+        `epoch` is the epoch of the operator's claim. With None, the activation ends in any case.
+        """
         if self._cell.durable is None:
             self.is_outdated = True  # the answer to its claim may be on its way
         elif epoch is None or self._cell.durable.turns.activation.epoch < epoch:
@@ -326,7 +341,10 @@ class Lifecycle:
         self.retire()
 
     def end_activation(self) -> None:
-        """Make the actor reload its record once it is unlocked. An actor without a record stays as it is."""
+        """End the activation, so that the actor reloads its saved record once no transaction locks it.
+
+        This has no effect on an actor without durable state.
+        """
         if self._cell.durable is not None:
             self._cell.durable.turns.commits.is_alive = False
 

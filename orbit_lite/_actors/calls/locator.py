@@ -96,7 +96,10 @@ class Locator:
                 self._ownership.drop_claim(call.reference)
 
     def _claim_early(self, call: ActorCall, actor_type: ActorDefinition | None) -> bool:
-        """Start to claim the record of a durable actor that is about to get its home here. Return whether it did."""
+        """Start to claim a durable actor's saved record early, while the actor is still being placed on this node.
+
+        Return whether a claim was started.
+        """
         if actor_type is None or actor_type.state is None:
             return False
         if call.method not in actor_type.methods or call.reference in self._population.cells:
@@ -106,7 +109,10 @@ class Locator:
 
     @contextmanager
     def _cut_at_failover(self, call: ActorCall) -> Iterator[None]:
-        """Do not let a transaction's call wait for a failover: it must release its locks, and run again."""
+        """Within the block, fail a transaction's call that is waiting for its actor to fail over to another node.
+
+        The transaction must release its locks and run again, instead of waiting.
+        """
         loop, ownership = asyncio.get_running_loop(), self._ownership
         timer: asyncio.TimerHandle
 
@@ -124,7 +130,7 @@ class Locator:
             timer.cancel()
 
     def other_home(self, reference: AddressableReference) -> NodeId | None:
-        """Return the other node that is the actor's home, if we know it without waiting."""
+        """Return the node that hosts the actor, or None if that is this node or is not known without a lookup."""
         home = self._ownership.known_home(reference)
         return None if home == self._shared.node_id else home
 
@@ -206,7 +212,10 @@ class Locator:
         return self._ownership.expects_host(call.reference.addressable_type, asyncio.get_running_loop().time())
 
     async def _wait_for_host(self, call: ActorCall) -> None:
-        """Wait until the actor has a home, or no host is expected any more. Raises OrbitError."""
+        """Wait until some node hosts the call's actor, or no node for its type is expected to return.
+
+        Raises OrbitError.
+        """
         late_at = call.late_at
         call.late_at = math.inf  # no queue is to blame, so its time limit runs
         try:

@@ -29,7 +29,7 @@ from orbit_lite.model import AddressableReference
 
 
 class Database(Protocol):
-    """An external database that holds the records of actors, as calls need to know it.
+    """The interface through which calls learn of the outages and other users of an external database of actors.
 
     Unlike the node's own log, it may fail while the node works, and it may serve *strangers*: running nodes that use
     the same records, but are no members of this node's cluster.

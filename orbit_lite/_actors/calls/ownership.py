@@ -40,7 +40,7 @@ class Ownership:
         self._used_up: dict[AddressableReference, int] = {}
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
-        """Return the epoch under which the actor may run here now; None if it may not."""
+        """Return the epoch (ownership number) under which this node may run the actor now, or None if it may not."""
         epoch = self.homes.epoch_of(reference)
         return None if epoch == self._used_up.get(reference) else epoch
 
@@ -64,7 +64,9 @@ class Ownership:
         return home
 
     def give_up(self, reference: AddressableReference, epoch: int) -> bool:
-        """Note that the actor has ended here, so that its epoch is never used again. Return whether to `release` it.
+        """Note that an actor was deactivated on this node, so that it never runs under this epoch again.
+
+        Return True if this node still owns the actor, and so must call `release`.
 
         Call it in the same step in which the actor ends, without an `await` in between.
         """
@@ -75,7 +77,7 @@ class Ownership:
 
     @property
     def given_up(self) -> tuple[AddressableReference, ...]:
-        """Actors whose release has not been confirmed yet."""
+        """The actors that this node has given up, but whose release the cluster has not confirmed yet."""
         return tuple(self._used_up)
 
     async def release(self, reference: AddressableReference) -> None:

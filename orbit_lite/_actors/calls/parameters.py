@@ -57,7 +57,10 @@ def _parameters(function: Callable[..., Any], *kinds: object) -> Sequence[Parame
 
 
 def _names_by_position(function: Callable[..., Any], count: int) -> Names:
-    """Return the names to save for `count` positional arguments, or () if the function does not take that many."""
+    """Return the parameter names to save with a call of `function` that has `count` positional arguments.
+
+    Return () if there are no arguments, or more than the function takes.
+    """
     names = [parameter.name for parameter in _parameters(function, *_BY_POSITION)]
     if not count or (count > len(names) and not _parameters(function, Parameter.VAR_POSITIONAL)):
         return ()

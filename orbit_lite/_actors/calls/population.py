@@ -99,7 +99,7 @@ class Population:
         return True
 
     async def make_room(self) -> None:
-        """Deactivate the least recently used idle actor, unless room has opened up."""
+        """Deactivate the least recently used idle actor, if the node is still at its limit of actors."""
         async with self._evictions:
             if len(self.cells) < self._places.limit:
                 return
@@ -133,7 +133,7 @@ class Population:
             move.set_result(None)
 
     async def release_late(self) -> None:
-        """Retry the releases of homes that failed earlier."""
+        """Try again to give up this node's ownership of the deactivated actors for which that failed earlier."""
         for reference in self._ownership.given_up:
             await self._release(reference)
         if not self.cells and not self._ownership.given_up:
@@ -187,7 +187,11 @@ class Population:
         return deactivated
 
     async def _end_tasks(self) -> None:
-        """Wait for the tasks that run now. Cancel those that take long, once the deactivations have had their time."""
+        """Wait for the running background tasks of the node's actors, and cancel them if they take too long.
+
+        They are not cancelled while an actor runs `on_deactivate`, or waits for its last commit before the drain's
+        deadline.
+        """
         tasks = list(self._tasks.running)
         while True:
             _, late = await asyncio.wait(tasks, timeout=_BACKGROUND_GRACE)

@@ -114,11 +114,19 @@ class Probation:
                 self.inherit(*json.loads(self._path.read_bytes().partition(b"\n")[0]))
 
     def inherit(self, incarnations: list[str], guilty: list[str]) -> None:
-        """Load what `evidence` returned in this node's previous process: the ids of its processes and guilty calls."""
+        """Load the crash history that this node's previous process has left, as `evidence` returned it there.
+
+        `incarnations` are the ids of the node's earlier processes, and `guilty` the ids of the calls blamed for harming
+        them.
+        """
         self._incarnations, self._guilty = [*incarnations[-_KEPT:], self._incarnation], [*guilty]
 
     def evidence(self) -> tuple[list[str], list[str]]:
-        """Return the ids of the incarnations and guilty calls that the next incarnation learns if this one ends now."""
+        """Return the crash history that the node's next process must get if this process ends now.
+
+        That is the ids of the node's incarnations (process starts), and the ids of the calls to blame, which include
+        the watched calls that run now.
+        """
         return self._incarnations, [*self._guilty[-_KEPT:], *list(self._running.values())]
 
     def _write(self) -> None:
@@ -158,7 +166,7 @@ class Probation:
     # ------------------------------------------------------------ before an attempt
 
     def is_due(self, call: ActorCall, cell: Cell) -> bool:
-        """Return whether a call that is not a first attempt must go on probation, by `admit`, before it runs."""
+        """Return whether a retried call must be watched as the possible cause of a crash; then `admit` comes first."""
         if cell.shared.hooks.system_methods.only_waits(call.method):  # through any number of failures
             return False
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
@@ -226,7 +234,7 @@ class Probation:
         return True
 
     async def _is_answered(self, call: ActorCall) -> bool:
-        """Return whether an attempt has taken effect after all, so that the call only fetches its answer."""
+        """Return whether the store has an answer from an earlier attempt of the call, so that it need not run again."""
         return call.transaction is None and await self._records.answer(call.reference, call.id) is not None
 
     async def _objection(
@@ -258,7 +266,10 @@ class Probation:
 
     @types.coroutine
     def watch(self, call: ActorCall, cell: Cell, work: Coroutine[Any, Any, _Result]) -> Generator[Any, Any, _Result]:
-        """Await the work of a call on probation, and name the call in the file whenever its code may be running."""
+        """Await the coroutine of a call that is suspected of crashing nodes, and return its result.
+
+        Whenever the call's code may be running, a file names the call, so that it can be blamed after a crash.
+        """
         resume: Callable[[Any], Any] = work.send
         value: Any = None
         while True:

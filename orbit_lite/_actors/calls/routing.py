@@ -20,7 +20,10 @@ MAX_FORWARDS = 3
 
 
 def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFailed:
-    """Return the error for a retry (`Attempt.IF_DURABLE`) at a stateless actor, which remembers no earlier attempt."""
+    """Return the error that refuses a retried call (`Attempt.IF_DURABLE`) to a stateless actor.
+
+    Such an actor cannot tell whether an earlier attempt has run.
+    """
     reason = "an earlier attempt may have run, and the actor keeps no state that would tell"
     return refusal(method, reference.addressable_type, reason, Status.FAILED_PRECONDITION)
 

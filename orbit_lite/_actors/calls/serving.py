@@ -168,7 +168,7 @@ def _wait_for_threads(cell: Cell, call: ActorCall) -> None:
 
 
 def _after_threads(cell: Cell, call: ActorCall) -> None:
-    """End the turn of a call whose threads have outlived it."""
+    """Roll back the actor's state and end a call's turn, once the threads that outlived the call have ended."""
     if cell.durable is not None:
         cell.durable.turns.background.restore()
     cell.end_turn(call)

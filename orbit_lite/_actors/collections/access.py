@@ -61,7 +61,9 @@ class Access:
         self._is_admitted = True
 
     def admit(self) -> bytes:
-        """Decide whether the running code sees unsaved changes, and return the header that the code sees.
+        """Decide whether the running code sees the collection's unsaved changes, and return the collection's header.
+
+        The header includes the unsaved changes only if the code sees them.
 
         The decision holds until the code's next `await`. Raises BadState if the header does not fit the declaration.
         """
@@ -330,7 +332,7 @@ class Access:
         return tracked, written is not None
 
     def _save_defaults(self, tracked: Tracked, reader: Turn | None) -> bool:
-        """Write a row back whose value has got a default or an upgrade, since the next read might get another.
+        """Save a row that got a default value or an upgrade when it was read, since another read might differ.
 
         Args:
             reader: the read-only turn of the running code, if any.
@@ -362,7 +364,10 @@ class Access:
 
 
 def _spans(page: RowPage, key: bytes) -> bool:
-    """Return whether a page of a scan covers a key that lies ahead of the scan, and so would have its row."""
+    """Return whether a page of stored rows reaches as far as a key that the scan has yet to pass.
+
+    If it does, and the page lacks the key, then the store has no such row.
+    """
     return not page.has_more or (key < page.rows[0][0]) != (key < page.rows[-1][0])
 
 

@@ -110,10 +110,10 @@ class Collection(Declarable):
         return "items" if self._declared is None else self._declared.name
 
     def _check_swap(self) -> None:
-        """Raise Misuse, and fail the turn, if the program uses this object after assigning to its attribute.
+        """Raise Misuse, and fail the actor's turn, if this collection object is used after its attribute was assigned.
 
-        After `old = self.items; self.items = []`, a plain list `old` would still have its items, but this object would
-        not.
+        After `old = self.items; self.items = []`, a plain list `old` would still have its items, but a durable
+        collection would not.
         """
         if (usage := self._usage) is not None and usage.assignments.get(self._name, 0) != self._assignments:
             if (turn := current_turn.get()) is not None and turn.usage is usage:
@@ -145,7 +145,7 @@ class Collection(Declarable):
         return Access(declared, rows, None)
 
     def _plain_rows(self) -> WorkingRows | None:
-        """Return the rows that an instance without a node keeps in memory, if it has any yet."""
+        """Return the collection's in-memory rows for an actor instance that no node hosts; None if it has none yet."""
         slot = None if self._declared is None else self._declared.slot
         with suppress(AttributeError, KeyError):
             rows: WorkingRows = self._instance.__dict__[self._name] if slot is None else slot.__get__(self._instance)

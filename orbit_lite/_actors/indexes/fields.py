@@ -172,7 +172,10 @@ class Indexes:
         return [IndexKey(field.index, shortened(key)) for field, key in zip(self.fields, keys, strict=True)]
 
     def is_upgraded(self, record: bytes) -> bool:
-        """Return whether a saved state has had all upgrades of today's class. The state must be one that loads."""
+        """Return whether all upgrade functions of today's class were already applied to a saved state.
+
+        Pass only a state that can be decoded.
+        """
         _, done = unpack(record, run := Run(STATE))
         if self.states.upgrades:
             return done == len(self.upgrades)
@@ -292,7 +295,7 @@ def _index_kinds(annotation: Any, seen: list[Any]) -> Iterator[type]:
 
 
 def _inner(annotation: Any, cls: type) -> Iterator[Any]:
-    """Yield the annotations in a record, a named tuple or a typed dict."""
+    """Yield the annotations of the fields of a class, such as a dataclass, a named tuple or a typed dict."""
     if is_record(cls):
         yield from (hint for _, hint in _annotations(annotation))
         return

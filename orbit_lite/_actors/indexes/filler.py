@@ -105,7 +105,7 @@ class Filler:
         return self.lacked
 
     async def _has_same_origin(self) -> bool:
-        """Return whether it is certain that all keys which came from upgrades came from this node's upgrade code."""
+        """Return whether all index keys of upgraded states were certainly computed by this node's upgrade code."""
         origin, code = self.indexes.origin, fingerprint(self.indexes.upgrades, self.indexes.version_index)
         if not origin or code is None:
             return False
@@ -278,7 +278,9 @@ class ActorKeys:
         return self.with_version_index(keys)
 
     def with_version_index(self, keys: Sequence[IndexKey]) -> Sequence[IndexKey]:
-        """Return a commit's index keys together with those that say that the actor needs no upgrade.
+        """Return a commit's index keys, with the keys added that show that the actor's state needs no upgrade.
+
+        The *version index* lists the actors whose keys need no check for upgrades.
 
         Until this node has checked the actors outside the version index, a commit that takes a unique value also takes
         a unique key in the version index. The store refuses that key while there are such actors.
@@ -300,7 +302,7 @@ class ActorKeys:
         return self._known[1]
 
     def accept(self, written: bytes | None) -> None:
-        """Record the saved state of an accepted change, with which the next change's unique values are compared."""
+        """Remember the encoded state of the latest commit, to see which unique values the next commit changes."""
         self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
 
     def note_refusal(self) -> None:

@@ -287,7 +287,10 @@ class PageSearch:
         return ScanIndex(name, part.field.index, start, end, last, size, is_reversed, with_records)
 
     def _needs_no_state(self, walk: _Walk) -> bool:
-        """Return whether a walk needs no states, because all index entries that it reads match and come in order."""
+        """Return whether an index scan can answer the query without reading the actors' states.
+
+        It can if all of its index entries match the query, and come in the result's order.
+        """
         return walk.is_in_order and all(
             part is walk.range and not part.without and (part.is_point or max(len(part.start), len(part.end)) <= WHOLE)
             for part in self._ranges
@@ -296,7 +299,10 @@ class PageSearch:
     # ------------------------------------------------------------ matches
 
     def _take(self, walk: _Walk, page: ActorPage, others: Sequence[SavedActor]) -> None:
-        """Add the matches in a page, and among the separately examined actors `others`, to a walk's hits."""
+        """Add the actors that match the query to the hits of an index scan (`walk`).
+
+        The candidates are the actors in `page`, and `others`, whose index keys may be missing or outdated.
+        """
         is_exact = self._needs_no_state(walk)
         found = {position[1]: (position, saved) for position, saved in walk.hits}
         earlier, examined = {*found}, {actor_to_text(saved.actor) for saved in others}
@@ -359,7 +365,7 @@ class PageSearch:
         positions.sort(key=self._rank, reverse=self._search.is_descending)
 
     def _settled(self, walk: _Walk) -> list[tuple[Position, SavedActor]]:
-        """Return the hits of a walk that are final, because the walk cannot find any further match before them."""
+        """Return the matches of an index scan that are final, because it can find no further match before them."""
         return [hit for hit in walk.hits if walk.settled is not None and not self._precedes(walk.settled, hit[0])]
 
     def _is_full(self, hits: Sequence[tuple[Position, SavedActor]]) -> bool:

@@ -47,7 +47,10 @@ def culprit_of(frame: FrameType | None, base: CodeType | None) -> Culprit | None
 
 
 def _call_of(frame: FrameType) -> ActorCall | None:
-    """Return the call that a frame of the library runs. The frame may end at any time, and lose its variables."""
+    """Return the actor call that a stack frame of the library runs, or None.
+
+    The frame belongs to another thread, so it may end at any time, and lose its variables.
+    """
     code = frame.f_code
     call: ActorCall | None = None
     if code is run_turn.__code__ or code in _HOOKS:

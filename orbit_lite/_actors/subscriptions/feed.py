@@ -148,7 +148,7 @@ class Feed(Observer):
         return bool(self._subscribers or self.on_change)
 
     def head(self) -> Head:
-        """Return the header of the events after the last accepted change. Raises ClusterError."""
+        """Return where the actor's saved events begin and end, as of its last accepted change. Raises ClusterError."""
         return Head.of(self._activation.buffer.header(EVENTS, with_pending=False))
 
     # ------------------------------------------------------------ what the actor does

@@ -237,7 +237,10 @@ class _Watch:
                 inbox.end(ending)
 
     async def _evaluate(self) -> Update:
-        """Run the watched method, and return its result with the cursor of the same turn, once both are durable."""
+        """Run the watched method, and return its result with the cursor of the actor's newest event at that moment.
+
+        This returns once the state behind both is durable.
+        """
         cell = self._cell
         topic = self._topic
 

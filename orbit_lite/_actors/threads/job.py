@@ -149,7 +149,7 @@ class Job:
 
     @property
     def is_late(self) -> bool:
-        """Whether the job is the plain function of a step that has ended, so that nobody waits for it."""
+        """Whether the job runs the `def` function of a workflow step that has ended, so that nobody waits for it."""
         return self.is_abandoned and self.lane is Lane.STEP
 
     def begin_wait(self) -> None:
@@ -220,7 +220,7 @@ class Job:
             self.finish()
 
     def check(self) -> None:
-        """Raise CommitRefused if the thread may not call actors any more."""
+        """Raise CommitRefused if the job was abandoned, so that its thread may not call actors any more."""
         if self.is_abandoned:
             raise self._refusal(Executed.NO)
 

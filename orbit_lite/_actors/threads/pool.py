@@ -113,7 +113,10 @@ class Threads:
         self.update(job)
 
     def of_steps(self, is_wanted: Callable[[StepJobs], bool]) -> list[Job]:
-        """Return the running jobs of the steps that `is_wanted` selects, in threads or workers, unless given up."""
+        """Return the jobs that run, in threads or worker processes, for the workflow steps that `is_wanted` selects.
+
+        Jobs that the pool has given up are left out.
+        """
         jobs = (*self._lanes[Lane.STEP].started, *self._lanes[Lane.WORKER].started)
         return [job for job in jobs if job.step is not None and is_wanted(job.step) and not job.released.done()]
 
@@ -123,7 +126,10 @@ class Threads:
         self._lanes[Lane.WORKER].is_paused = True
 
     def dismiss_steps(self) -> None:
-        """Abandon the steps that wait for a thread, and end `pause_steps`. Later steps begin if `may_begin` allows."""
+        """Abandon the workflow steps that wait for a thread, and undo `pause_steps`.
+
+        A step that is submitted later begins if its `may_begin` allows it.
+        """
         for places in self._lanes.values():
             places.is_paused = False
             for job in places.waiting:
@@ -216,9 +222,10 @@ class Threads:
             self._inbox.put(None)
 
     async def quiet(self, timeout: float) -> None:
-        """Wait at most `timeout` seconds for the abandoned jobs of callers, and for killed workers.
+        """Wait at most `timeout` seconds for the threads of abandoned calls, and for killed worker processes, to end.
 
-        To wait for any other job would let it have its effect twice, since its step or scheduled call runs again.
+        Other jobs are not waited for. Their step or scheduled call runs again, so letting them finish would repeat
+        their effect.
         """
         late = [job.done for job in self._started if job.is_abandoned and job.lane in (Lane.CALLER, Lane.WORKER)]
         if timeout > 0 and late:

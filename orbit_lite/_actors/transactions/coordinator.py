@@ -25,10 +25,10 @@ CANCELLED = "a call of it was cancelled"
 
 
 def is_abandoned(error: BaseException) -> bool:
-    """Return whether an error shows that the caller gave up on a call that it made through a remote coordinator.
+    """Return whether an error means that the caller stopped waiting for a transaction's call on another node.
 
-    The caller must then report the flaw `CANCELLED`, because the coordinator may have seen the call succeed. A timeout
-    of the coordinator itself comes with metadata, and does not count.
+    The transaction's coordinator may have seen the call succeed, so the caller must report the flaw `CANCELLED` to it.
+    A timeout that the coordinator itself has sent comes with metadata, and does not count.
     """
     if isinstance(error, TimeoutError):
         return error.executed is not Executed.NO and not error.metadata
@@ -104,7 +104,7 @@ class Coordinator:
 
     @property
     def has_changed(self) -> bool:
-        """Whether the attempt has changed any actor, as far as its calls have returned."""
+        """Whether any call of the transaction's attempt has changed an actor. Calls that still run do not count."""
         changes = [held.change for held in self._held.values() if held.change is not None]
         return any(change.version != change.read for change in changes)
 
@@ -143,7 +143,10 @@ class Coordinator:
             self.flaw = flaw
 
     def hold(self, held: Held) -> None:
-        """Record the attempt's lock and tentative change at an actor. Note a flaw if an earlier lock was lost."""
+        """Record the lock and the uncommitted change that the transaction's attempt has at an actor.
+
+        If this shows that an earlier lock was lost, the attempt can no longer commit.
+        """
         if self.homes.setdefault(held.home, held.lock) != held.lock:
             self._note(f"node {held.home} lost its locks")
         if held.flaw == CANCELLED:
@@ -167,6 +170,7 @@ class Coordinator:
         """Begin a nested transaction whose id has not committed, and return its outcome within this attempt.
 
         The outcome is "committed", with the result, if the nested transaction has already ended in this attempt.
+        Otherwise it is "not committed".
 
         Raises:
             TransactionAborted: the attempt cannot commit.

@@ -65,7 +65,10 @@ def _priority(wait: Wait) -> tuple[bool, int, str, float, str, int]:
 
 
 def asks(trail: Trail, *queries: int) -> bool:
-    """Return whether a trail is a query of one of these kinds, such as `ANY_WAIT`, and no search for a victim."""
+    """Return whether a probe's trail only asks one of these questions, instead of searching for a deadlock's victim.
+
+    For example, `ANY_WAIT` asks whether a call waits for anything.
+    """
     return bool(trail.waits) and trail.waits[0].number in queries
 
 
@@ -190,7 +193,8 @@ class DeadlockDetector:
     def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Forwarded]:
         """Return the calls that a running call has made, the calls of a transaction, or the calls with an id.
 
-        All searches in one round of the event loop share one pass over the calls: an overloaded node has many of both.
+        All searches in one round of the event loop share one pass over the calls: an overloaded node has many searches
+        and many calls.
         """
         if self._known is None:
             self._known = {}
@@ -205,7 +209,10 @@ class DeadlockDetector:
         self._known = None
 
     async def _after(self, whom: ActorCall | TransactionContext | str, trail: Trail) -> Trail | None:
-        """Follow the waits of each call that `_calls_of` returns for `whom`. Return the first cycle, if any."""
+        """Continue a deadlock search at each call that belongs to `whom`: a running call, a transaction or a call id.
+
+        Return the first cycle that is found, or None.
+        """
         for nested in self._calls_of(whom):
             is_of_task = nested.caller is whom and nested.parent is None
             if is_of_task and not asks(trail, ANY_WAIT, _ANY_CYCLE, VISIT):
@@ -223,7 +230,10 @@ class DeadlockDetector:
         return await self._follow_here(call, trail)
 
     async def _follow_here(self, call: ActorCall, trail: Trail) -> Trail | None:
-        """Follow the waits of a call on this node. Return the cycle, or the trail of a query that is answered yes."""
+        """Continue a deadlock search at a call on this node. Return the cycle that it finds, or None.
+
+        If the probe only asks a question (see `asks`), return its trail for yes, and None for no.
+        """
         if asks(trail, ANY_WAIT) and self.is_outage():
             return trail  # its caller may still reach the database, and must get this node's error, which says why
         if asks(trail, ANY_WAIT) and self._waits_for_cluster(call):
@@ -281,16 +291,19 @@ class DeadlockDetector:
         return call.is_waiting and not call.is_over and not (look is not None and look.is_stuck)
 
     def _waits_for_cluster(self, call: ActorCall) -> bool:
-        """Return whether a call is late only because it queues behind other placements or commits.
+        """Return whether a call is late only because the cluster is busy with other placements of actors, or commits.
 
-        That needs the node's lease, which shows that the cluster works.
+        The result is True only while this node has its lease, which shows that the cluster works.
         """
         if not call.needs_cluster or call.is_over:
             return False
         return asyncio.get_running_loop().time() >= call.late_at and self.has_lease()
 
     def _query(self, goal: AddressableReference, number: int) -> Trail:
-        """Return a trail that only asks a question. Its dummy first wait is the latest, and so any cycle's victim."""
+        """Return the trail for a probe that only asks the question `number`, such as `ANY_WAIT`, and ends no call.
+
+        The trail begins with a dummy wait in the future. As the latest wait, the dummy is the victim of any cycle.
+        """
         return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:

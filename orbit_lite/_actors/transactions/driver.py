@@ -203,7 +203,7 @@ class Transactions:
         return run
 
     async def recall(self, transaction: str) -> Outcome | None:
-        """Return the outcome of a transaction that has committed, as far as this node knows."""
+        """Return the outcome of the transaction with this id if this node knows that it has committed, or else None."""
         known = await self.records.recall(transaction)
         return known if known is not None and known.is_committed else None
 
@@ -309,7 +309,7 @@ class Transactions:
         return self.locks.roll_back(attempt)
 
     async def roll_back(self, homes: Collection[NodeId], attempt: TransactionContext) -> bool:
-        """Release the attempt's locks on these nodes. Return whether each node held them until now."""
+        """Release a transaction attempt's locks on the nodes `homes`. Return False if a node had already lost them."""
         others = [home for home in homes if home != self.node_id]
         was_held = self.locks.roll_back(attempt) or self.node_id not in homes
         try:
@@ -417,7 +417,10 @@ class LocalRun:
         self._coordinator.hold(held)
 
     def include(self, target: AddressableReference, operation: str, data: Json) -> None:
-        """Let a participant outside the cluster's log carry out an operation when the attempt commits."""
+        """Add an operation that an external participant carries out when the transaction commits.
+
+        Such a participant keeps its data outside the cluster's log.
+        """
         if self._transactions.commit_outside is None:
             raise ConfigurationError("only nodes with consensus can include others in a transaction")
         self.outside.append(TransactionOperation(str(len(self.outside) + 1), target, operation, data))
@@ -474,7 +477,10 @@ class LocalRun:
         return begun if isinstance(begun, Outcome) else self._coordinator.begin_nested(transaction, begun)
 
     async def _call_interruptibly(self, request: InvocationRequest, timeout: float | None) -> JsonText:
-        """Make the call. If `wound` cancels it, undo the cancellation and raise the reason."""
+        """Make a call of the transaction so that an older transaction can interrupt it, by `wound`.
+
+        `wound` cancels the calling task. This method then raises the reason for the abort instead of CancelledError.
+        """
         task = asyncio.current_task()
         if task is None:
             raise RuntimeError("a transaction's calls need a task")
@@ -530,7 +536,10 @@ class LocalRun:
             raise
 
     async def _check_nested(self) -> None:
-        """Raise a final TransactionAborted if `outcome` has meanwhile reported a nested transaction as aborted."""
+        """Raise TransactionAborted, without a retry, if a nested transaction was meanwhile reported as aborted.
+
+        That happens when someone asks `outcome` for the nested transaction's id.
+        """
         for inner in self._coordinator.nested.values():
             await self._transactions.records.begin(inner.id, inner.begun)
 

@@ -114,7 +114,10 @@ async def transact_in(
 async def _enlist(
     cells: Mapping[AddressableReference, Cell], locks: Locks, turn: Turn, run: LocalRun, *, is_task: bool
 ) -> OwnActor | None:
-    """Include the turn's actor in an attempt, once its earlier commits are decided. Return None if it cannot join."""
+    """Lock the actor whose method has begun a transaction, and return the coordinator's handle on that actor.
+
+    First wait until the actor's earlier commits are decided. Return None if the actor cannot join the transaction.
+    """
     turns = turn.turns
     while not turn.has_failed and (turns.commits.undecided or (turns.enlistment and turns.enlistment.turn is turn)):
         await (turns.change() if turns.commits.undecided is None else asyncio.wait([turns.commits.undecided]))
@@ -142,7 +145,7 @@ class OwnActor(Enlistment):
         turn.turns.wake()
 
     def before_call(self, reference: AddressableReference) -> None:
-        """Check a call that the attempt is about to make. If a task's attempt calls its own actor, abort it."""
+        """Abort the attempt if a task of the actor runs the transaction, and is about to call that same actor."""
         if self._is_task and reference == self._cell.reference:
             self.calls_own_actor = True
             self._wound()
@@ -151,8 +154,8 @@ class OwnActor(Enlistment):
         """Return the actor's lock, with the changes that the method has made so far, for the transaction's commit.
 
         Args:
-            is_commit: whether the transaction changes anything else. If it changes anything, the method's call takes
-                effect.
+            is_commit: whether the transaction changes anything else. If it changes this actor or anything else, the
+                call of the method counts as having taken effect.
         """
         if not self._is_locked:  # else no rollback would take back what the actor proposes
             raise TransactionAborted("the actor that began the transaction lost its lock", retryable=True)

@@ -172,7 +172,10 @@ class Locks:
     # ------------------------------------------------------------ stuck locks
 
     def ask_now(self, attempt: TransactionContext) -> None:
-        """Ask an attempt's coordinator for its state at once, because its end may have overtaken its last call."""
+        """Ask the coordinator at once whether a transaction's attempt still runs.
+
+        The message that ended the attempt may have arrived here before the attempt's last call.
+        """
         if (holding := self._held.get(attempt.id, {}).get(attempt)) is not None and not holding.is_asked:
             holding.is_asked = True
             self._spawn(self._follow_up(attempt, holding, False), f"ask for {attempt.id}")
@@ -203,7 +206,10 @@ class Locks:
             self._look_later()
 
     async def _follow_up(self, attempt: TransactionContext, holding: _Holding, wound: bool) -> None:
-        """Ask the coordinator about an attempt. If it does not know the attempt, the log decides."""
+        """Ask the coordinator about a transaction's attempt that has locks here, and release them if it has aborted.
+
+        If the coordinator does not know the attempt, the replicated log decides whether the attempt has committed.
+        """
         try:
             state = await self._state_of(attempt, holding, wound)
             if state is State.ABORTED:

@@ -56,6 +56,6 @@ def lock_for(cell: Cell, locks: Locks, transaction: TransactionContext) -> Held:
 
 
 def propose(cell: Cell, locks: Locks, turn: Turn, *, is_commit: bool) -> Held:
-    """Return the actor's lock with the turn's changes so far, for the commit of the turn's own transaction."""
+    """Return the actor's lock and its running method's changes, to commit a transaction that the method has begun."""
     change = None if cell.durable is None else cell.durable.propose(turn, is_commit=is_commit)
     return _held(cell, locks, cell.calls + 1, change)

@@ -191,8 +191,8 @@ async def _begin(
 async def _last_word(error: Exception, settle: Callable[[], Awaitable[Outcome]] | None, form: Form | None) -> Any:
     """Raise a transaction's error, unless an earlier run with the same id has committed: then return its result.
 
-    That run may have committed without this node's knowledge, and so have caused the error. If it has not committed
-    yet, `settle` makes sure that it never will, because the caller is told that nothing has changed.
+    The earlier run may have committed without this node's knowledge, and so have caused the error. If it has not
+    committed yet, `settle` makes sure that it never will, because the caller is told that nothing has changed.
     """
     if settle is None or isinstance(error, TransactionInDoubt):
         raise error

@@ -126,7 +126,7 @@ class Activation:
         self.buffer.keep()
 
     def take_back(self) -> None:
-        """Undo `keep` for a method that still runs. The calls that the method has scheduled stay."""
+        """Make a running method's changes tentative again after `keep`. The calls that it has scheduled stay."""
         self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
 
     def roll_back(self) -> None:
@@ -177,7 +177,10 @@ class Activation:
                 del self.repeated[next(iter(self.repeated))]
 
     def answer(self, call: str) -> str | None:
-        """Return the remembered answer to the call with this id, or None unless the call has come more than once."""
+        """Return the answer that is remembered for a call id, or None.
+
+        Only the answers to calls that have arrived more than once are remembered.
+        """
         told = self.repeated.get(call)
         return None if told is None else told[1]
 

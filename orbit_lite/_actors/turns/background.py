@@ -138,7 +138,7 @@ class BackgroundTasks:
         return self._timer is not None
 
     def watch(self) -> None:
-        """Compare the state at intervals, if an ended turn has left a task or a callback behind."""
+        """Check the actor's state for changes at intervals, if an ended turn has left a task or a callback behind."""
         if self.ended:
             self._suspect = self._suspect or Suspect.TASK
             if self._timer is None:
@@ -178,7 +178,10 @@ class BackgroundTasks:
             self._suspect = Suspect.NOBODY
 
     def restore(self) -> None:
-        """Reset the state to that of the last successful call. An unchanged state object stays if tasks may use it."""
+        """Roll the actor's state back to how the last successful call left it.
+
+        If the state is unchanged and background tasks may refer to it, the same object stays in place.
+        """
         if not self._commits.is_alive:
             return
         if self._timer is not None:

@@ -143,7 +143,7 @@ class Gaps:
         self._bounds[low:high] = [bound for bound, at in ((start, low), (end, high)) if at % 2 != is_empty]
 
     def narrow(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """Return the range from `start` to `end`, shortened by the gaps in which its two ends lie."""
+        """Return a scan's key range, with each end moved past the gap of deleted rows in which it lies, if any."""
         low, high = bisect_right(self._bounds, start), bisect_left(self._bounds, end)
         return self._bounds[low] if low % 2 else start, self._bounds[high - 1] if high % 2 else end
 
@@ -168,7 +168,10 @@ class Tally:
 
     @classmethod
     def of(cls, view: View, page: RowPage | None) -> Tally:
-        """Return a tally that starts from a page's row count. The page may be None if the view hides the store."""
+        """Start to count a collection's rows, from the stored count in `page` and the buffered writes in `view`.
+
+        The page may be None if the buffered writes have cleared all stored rows.
+        """
         if page is None or view.hides_store:
             changed = view.changed()
             return cls(None, sum(changed.values()), changed)
@@ -330,7 +333,10 @@ class WriteBuffer:
     # ------------------------------------------------------------ changes in flight
 
     def accept(self, version: int) -> None:
-        """Move the changes of successful calls from pending to in flight. They become this version of the record."""
+        """Note that the row changes of successful calls are being committed as this version of the actor's record.
+
+        They move from the pending changes to the changes in flight.
+        """
         with self.lock:
             changes, size = self.kept, 0
             for space, change in changes.items():

@@ -125,7 +125,7 @@ class Declared:
 
     @cached_property
     def values(self) -> StateType:
-        """How values are written and read. Raises ConfigurationError."""
+        """The `StateType` that encodes and decodes the collection's values. Raises ConfigurationError."""
         annotation = self._arguments[1]
         cls = get_origin(annotation) or annotation
         names = [field.name for field in fields_of(cls)] if is_record(cls) else None
@@ -202,7 +202,7 @@ class Declared:
 
     @cached_property
     def _readable(self) -> deque[bytes]:
-        """The last headers of other key types that have passed `check_header`."""
+        """A cache of the saved headers whose key type differs from today's, but which `check_header` has accepted."""
         return deque(maxlen=16)
 
     def _changed(self, how: str) -> BadState:

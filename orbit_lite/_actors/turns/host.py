@@ -1,4 +1,4 @@
-"""What the turns of an activation know about the place where they run."""
+"""The interface through which an actor's turns reach its instance, event loop, mailbox and node."""
 
 from __future__ import annotations
 

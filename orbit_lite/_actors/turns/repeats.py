@@ -31,9 +31,10 @@ def is_chosen(call_id: str) -> bool:
 
 
 def method_note_id(call_id: str) -> str | None:
-    """Return the id under which a call's method name is saved, or None unless the caller chose a key or the id.
+    """Return the id under which the store keeps the name of a call's method.
 
-    For a call with an idempotency key, this is the id of the key reservation.
+    Return None unless the caller has chosen an idempotency key or the call's id. For a call with an idempotency key,
+    the result is the id of the key reservation, the entry that shows that the key is used.
     """
     return METHOD_OF + call_id if is_chosen(call_id) else reservation_id(call_id)
 
@@ -51,7 +52,7 @@ class Repeats:
 
     @classmethod
     def of_new_actor(cls, call_id: str) -> Repeats:
-        """Return the `Repeats` of an actor without a record, which has never answered the caller of this call."""
+        """Return the `Repeats` for an actor that was never saved, and so has no answers for the sender of this call."""
         repeats = cls()
         note = repeats.missing_note(call_id)
         if note:
@@ -65,7 +66,10 @@ class Repeats:
         return int(parts[2]) > self._floors.get(parts[1], math.inf) and call_id not in self._recent
 
     def trim(self, last_commit: asyncio.Future[None] | None) -> None:
-        """Forget the recent call ids, or the callers, if there are too many. Call it between two turns."""
+        """Limit memory: forget the recent call ids, or the callers' highest call numbers, if there are too many.
+
+        Call it between two turns of the actor.
+        """
         if len(self._highest) > _MANY or len(self._recent) > (_FEW if last_commit is None else _MANY):
             if len(self._highest) > _MANY:
                 self._highest.clear()

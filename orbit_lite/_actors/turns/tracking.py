@@ -94,7 +94,11 @@ class Live:
         self._snapshot: tuple[list[Any], Snapshot | None] | None = None
 
     def add(self, tracked: Tracked) -> None:
-        """Track a value if it is mutable, or if it was saved with unknown fields that a replacement must inherit."""
+        """Watch a row's value for changes in place, if it is mutable.
+
+        A value that was saved with fields which its class does not know is tracked too, so that a value which replaces
+        it inherits these fields.
+        """
         if tracked.can_change or tracked.codec.has_unknown:
             self.values[tracked.declared.space, tracked.key] = tracked
             self._room -= len(tracked.written) + _PER_VALUE
@@ -210,7 +214,10 @@ class Kept:
         return changed
 
     def changed(self) -> list[Tracked]:
-        """Return the values that have changed since the last `sweep`, among those it compared and those added since."""
+        """Return the tracked row values that have changed since the last `sweep`.
+
+        Only the values that this sweep compared, and the values added after it, are checked.
+        """
         rows = [*self._watched, *self._new]
         return [tracked for row in rows for tracked in self._values.get(row, ()) if tracked.take_change()]
 
@@ -300,7 +307,7 @@ HAS_COUNTS = _OWN_REFERENCES is not None
 
 
 def _used_parts(tracked: Tracked) -> frozenset[int]:
-    """Return the ids of the value's parts to which something else refers."""
+    """Return the `id` of each mutable object in a row's value that other code still refers to."""
     if _OWN_REFERENCES is None:
         return frozenset([id(tracked.value)])
     found = _parts(tracked.value, tracked.codec) if tracked.codec.has_unknown else _parts(tracked.value)

@@ -243,7 +243,7 @@ class DurableTurn:
         await self._decision(turn)
 
     async def _decision(self, turn: Turn) -> None:
-        """Wait until the store has decided on the turn's unique keys. Raises its refusal."""
+        """Wait until the store has accepted the turn's new values of unique fields. Raises OrbitError if it refuses."""
         try:
             if self.turns.commits.undecided is not None:
                 await asyncio.shield(self.turns.commits.undecided)
@@ -275,9 +275,10 @@ class DurableTurn:
         return error
 
     def save_leftovers(self) -> bool:
-        """Commit the unsaved changes of background tasks.
+        """Commit the unsaved changes of background tasks, and return whether the actor is completely saved.
 
-        Return True if the actor has a saved record and no commit is in flight, so that only a hook needs `deactivate`.
+        It is if it has a saved record and no commit is in flight. Then `deactivate` is needed only to run
+        `on_deactivate`.
         """
         self._state.codec.drop_snapshot()
         self.turns.background.save()

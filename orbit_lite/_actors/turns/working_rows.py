@@ -68,7 +68,7 @@ class WorkingRows:
         live.add(tracked)
 
     def keep(self, tracked: Tracked) -> None:
-        """Track a value for a task that may not change the actor."""
+        """Watch a row's value that was read by a task which may not change the actor. A change to it is an error."""
         if self._kept.is_crowded:
             self._sweep()
         self._kept.add([tracked] if tracked.can_change else [])

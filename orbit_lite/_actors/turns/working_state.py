@@ -160,7 +160,10 @@ class WorkingState:
             return None
 
     def thaw(self) -> None:
-        """Make the parts of the state mutable that a task has taken from a frozen copy."""
+        """Replace read-only objects in the actor's state by mutable copies.
+
+        A background task may have taken such objects from a frozen copy of the state.
+        """
         with suppress(RecursionError):  # `written` refuses a state that contains itself
             state = self.value
             thawed = thaw(state)

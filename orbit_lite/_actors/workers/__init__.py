@@ -9,7 +9,7 @@
     pickling    values as bytes; functions by their names
 
 A worker is a new Python, never a fork: the node has threads. The pools of concurrent.futures and loky fail all calls
-when one worker dies. That of anyio leaves a worker's children running, and the worker too after kill -9.
+when one worker dies. The pool of anyio leaves a worker's children running, and the worker too after kill -9.
 """
 
 import threading

@@ -98,7 +98,7 @@ def _pack_if_possible(value: object) -> bytes | None:
 
 
 def _stand_in(value: object) -> SimpleNamespace:
-    """Return a placeholder for an object that cannot be pickled. It keeps the numbers, such as an HTTP status."""
+    """Return a placeholder for an object that cannot be pickled, with its numeric attributes, such as a status."""
     attributes = getattr(value, "__dict__", {}).items()
     return SimpleNamespace(**{name: item for name, item in attributes if type(item) in (int, float, bool, type(None))})
 
