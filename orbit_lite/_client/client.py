@@ -64,7 +64,7 @@ _DEFAULT = "http://localhost:50051"
 
 
 def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
-    """Return the cluster file and the URLs that the command line would use here."""
+    """Return the default cluster file and node URLs, from the environment or this machine, as the CLI finds them."""
     from orbit_lite.security.clusters import nearby  # noqa: PLC0415
 
     url, file = (trim(os.environ.get(name, "")) for name in ("ORBIT_ENDPOINT", "ORBIT_CLUSTER_FILE"))

@@ -91,7 +91,10 @@ class KnownHomes(Generic[P]):
         self.of_actor[key] = home
 
     def note_host(self, key: Hashable, node_id: str) -> None:
-        """Record that the actor's cached home hosts the actor's type, if that home is an entrance. `guess` uses it."""
+        """Remember that the node which is cached for the actor `key` hosts that actor's type, for use by `guess`.
+
+        Only nodes from the client's configuration are remembered.
+        """
         if isinstance(key, AddressableReference) and (home := self.of_actor.get(key)) is not None and home.is_entrance:
             with suppress(ParseError):
                 hosts = self._hosts.get(key.addressable_type, {})
@@ -112,7 +115,10 @@ class KnownHomes(Generic[P]):
             self._hosts[name] = {host: other for host, other in hosts.items() if other is not way}
 
     def learn(self, url: str, endpoint: Endpoint, peer: P) -> Way[P]:
-        """Remember a node that is not an entrance. It gets calls only once the caller sets its `away_until` to 0."""
+        """Remember a node that is not in the client's configuration, and return its `Way`.
+
+        The node gets calls only once the caller sets the `away_until` of that `Way` to 0.
+        """
         way = self.learned[url] = Way(endpoint, peer, is_entrance=False, away_until=inf)
         return way
 

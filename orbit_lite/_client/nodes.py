@@ -116,7 +116,10 @@ class Nodes:
             entrances.on_removed = self._removed
 
     def known(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
-        """Return the cached home of the actor `key`, or else the client's only node. If this is None, use `pick`."""
+        """Return the cached node of the actor `key`, or else the client's only node.
+
+        Return None if there is neither. The caller then lets the balancer `pick` a node.
+        """
         if self._of_actor and (home := self._of_actor.get(key)) is not None and home.away_until <= now:
             return home
         return self.only
@@ -162,7 +165,7 @@ class Nodes:
         return way
 
     def avoid(self, way: Way[ShardedPeer], seconds: float) -> None:
-        """Prefer other nodes for at least this long."""
+        """Send calls to other nodes than `way`, where possible, for at least `seconds`."""
         way.away_until = max(way.away_until, monotonic() + max(seconds, _AWAY))
         if self.only is None:
             self._group.eject(way.endpoint, seconds)
@@ -234,7 +237,10 @@ class Nodes:
         return Metadata({TO_METADATA: way.membership_token}) if way is not None and way.membership_token else NOTHING
 
     async def _learn_token(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
-        """Ask the entrance that has named a home for that home's membership token. Return whether it has answered."""
+        """Fetch the membership token that calls to the newly learned node `home` must carry.
+
+        The token comes from `entrance`, the configured node that has named `home`. Return whether it has answered.
+        """
         try:
             with suppress(Unimplemented):  # an early release
                 answer = await describe(self.pool, entrance.peer.url, self._patience, node_id)
@@ -261,7 +267,10 @@ class Nodes:
         self.unlearn(home)
 
     def unlearn(self, way: Way[ShardedPeer]) -> None:
-        """Forget a learned node until an entrance names it again. Otherwise replaced nodes would pile up."""
+        """Forget a node that the client has learned of from a reply, until a configured node names it again.
+
+        Otherwise replaced nodes would pile up.
+        """
         for url in [url for url, home in self.homes.learned.items() if home is way]:
             del self.homes.learned[url]
             self.homes.forget(way)
@@ -304,7 +313,10 @@ class _Lookout:
         self._nodes.pool._on_quiet = self._quiet
 
     def watch(self, way: Way[ShardedPeer]) -> None:
-        """Start probing a node. Call this for each new node, because a node that is frozen cannot tell its id."""
+        """Start probing whether a node is alive.
+
+        Call this for each new node, so that the probe learns the node's id while the node still answers.
+        """
         if way not in self._watched:
             self._watched.add(way)
             task = self._nodes._tasks.spawn(self._watch(way), f"watch {way.endpoint}")
@@ -347,7 +359,7 @@ class _Lookout:
                 self._nodes.avoid(way, 2 * _ANSWER)  # it may take calls, and let them wait
 
     async def _is_replaced(self, way: Way[ShardedPeer]) -> bool:
-        """Ask another node whether the cluster has replaced this one."""
+        """Ask another node whether the cluster has replaced the node `way`. Return False without an answer."""
         if (node_id := self._ids.get(way.peer)) is None:
             return False
         others = [other for other in self._nodes._all() if other not in self._watched and other.peer not in self._gone]

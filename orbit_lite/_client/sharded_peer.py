@@ -65,9 +65,9 @@ class ShardedPeer(ActorPeer):
         return shard if shard.port.is_usable() else self
 
     def crossed(self, home: str) -> bool:
-        """Return whether a reply's home is a shard from 1 on, so that the call was forwarded within this node.
+        """Return whether a call was forwarded within the node: its reply names a shard other than 0 as the `home`.
 
-        If so, start learning the ports of the node's shards.
+        In that case, also start learning the ports of the node's shards.
         """
         try:
             if not split_shard(NodeId.parse(home))[1]:
@@ -105,7 +105,10 @@ class _Shard:
         self.ask = self._peer.ask
 
     def must_resend(self, call: bytes, error: OrbitError) -> bool:
-        """Return whether a failed call must be resent. After a failed dial it must, through the main port."""
+        """Return whether a failed call must be resent.
+
+        A call that could not connect to the shard's port must be resent, through the node's main port.
+        """
         if isinstance(error, ConnectError):
             self.port.failed()
             return True

@@ -47,7 +47,9 @@ _ATTEND = Method("/orbit.lite.Transactions/Attend", False, True, lite.AttendRequ
 
 
 class CoordinatingNode:
-    """A node that coordinates this client's transactions, and knows from an open Attend call that the client is alive.
+    """The client's handle of a node that coordinates its transactions.
+
+    The client keeps a gRPC call `Attend` open, from which the node knows that the client is alive.
 
     Args:
         hello: the node's first answer to that call.

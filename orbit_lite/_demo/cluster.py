@@ -205,7 +205,7 @@ class Cluster:
         return Channel.from_url(node.url, ssl=self._credentials)
 
     async def leader(self) -> NodeProcess:
-        """Wait until all running nodes follow a leader, and as many vote as can. Return the leader."""
+        """Wait until all running nodes follow one leader, and the cluster has all its voters. Return the leader."""
         try:
             async with asyncio.timeout(_START_LIMIT):
                 while True:
@@ -230,7 +230,7 @@ class Cluster:
         return sum(member.voter for member in report.members) >= voters and len(following) >= len(self.running) - 1
 
     def safest(self, leader: NodeProcess) -> NodeProcess:
-        """Return the node that the demo kills last, if at all. Its admin page can show the others die and come back."""
+        """Return the node that the demo kills last or never. Its admin page can show the other nodes die and return."""
         return next((node for node in reversed(self.nodes) if node is not leader), leader)
 
     async def guard(self, work: Coroutine[Any, Any, _Result]) -> _Result:

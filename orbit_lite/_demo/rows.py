@@ -120,7 +120,11 @@ def read_sheet(data: bytes) -> Sheet:
 
 
 def _header(text: str) -> tuple[str, _Row]:
-    """Find the header: return the separator and the earliest row that together name the most required columns."""
+    """Return the field separator and the header row of a CSV text.
+
+    Each separator is tried on the first rows. The row that names the most required columns wins, and the earliest row
+    wins a tie.
+    """
     rows = [(separator, row) for separator in _SEPARATORS for row in islice(_scan(text, separator), _TITLES + 1)]
     if not rows:
         raise ParseError(f"the input is empty: its first row must name the columns {', '.join(_REQUIRED)} and note")

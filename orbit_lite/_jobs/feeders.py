@@ -55,7 +55,10 @@ class Feeders:
 
     @property
     def part(self) -> Part:
-        """The node's part for the feeders. List it after the parts that run actors, so that it stops before them."""
+        """The component of the node that starts and stops the feeders, which launch runs for outside work.
+
+        Put it after the components that run actors. Components stop in reverse order, so the feeders stop first.
+        """
         return Part("feeders", start=self._start, drain=self._stop, close=self._stop)
 
     def _start(self) -> None:

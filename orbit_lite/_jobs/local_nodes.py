@@ -54,7 +54,7 @@ class LocalNodes:
         self._entries.pop(caller, None)
 
     def find(self, actor_type: str) -> Entry | None:
-        """Return the newest node that hosts a type, or else the newest node in memory."""
+        """Return the newest node that hosts the actor type, else the newest in-memory node of a test, else None."""
         in_memory = None
         for entry in reversed(self._entries.copy().values()):
             if entry.hosts(actor_type):

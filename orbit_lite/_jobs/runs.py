@@ -138,7 +138,10 @@ def _host_of(context: ActorContext) -> RunHost:
 
 
 async def _saved_rows(host: RunHost) -> tuple[RunRow | None, StepRow | None, list[Failure]]:
-    """Return an actor's run, its step, and the step's failed attempts."""
+    """Return the saved rows of a job's workflow run, of its one step, and of that step's failed attempts.
+
+    A run or step that does not exist is None.
+    """
     reference = host.reference
     run = await saved_run(host.records, reference, str(reference.key.value))
     if run is None:
@@ -187,9 +190,9 @@ def _is_first_attempt() -> bool:
 
 
 async def call_in_worker(function: Callable[[], Any]) -> Any:
-    """Call a function in a worker process, for a step that has had no effect so far.
+    """Call a function in a worker process, and return its result. The calling step must have had no effect so far.
 
-    Raises NotBegun if the node drains before a worker is free. The step must not catch that error.
+    Raises NotBegun if the node drains before a worker is free. The workflow step must not catch that error.
     """
     in_worker = in_subprocess(function)
     cast(StepJobs, current_step.get()).function = in_worker

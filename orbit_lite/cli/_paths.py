@@ -45,7 +45,10 @@ class UserPath(click.Path):
 
 
 class DataDir(UserPath):
-    """A click parameter type for a stopped node's data folder. Files that the command creates there get its owner."""
+    """A click parameter type for a stopped node's data folder.
+
+    Files that the command creates in the folder get the same owner as the folder.
+    """
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         from orbit_lite._files import keeping_owner
@@ -138,7 +141,7 @@ def seekable(file: Path) -> Iterator[Path]:
 
 @contextmanager
 def piped(file: Path) -> Iterator[tuple[IO[bytes], Path]]:
-    """Open a stream, and yield it with a path for a temporary file.
+    """Open stdin or a pipe, and yield it together with a temporary path at which the caller may store a copy.
 
     If the block raises an OrbitError that mentions that path, the message gets the stream's name instead.
     """

@@ -73,7 +73,7 @@ class Membership(MemberTable):
         return [member_view(view, self) for view in super().views(now)]
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the node's latest endpoint, else its seed's. Raises NodeNotFound."""
+        """Return the node's latest announced endpoint, or else its address among the seeds. Raises NodeNotFound."""
         if (address := self.address_of(node_id)) is None:
             raise NodeNotFound(str(node_id))
         return address

@@ -45,10 +45,7 @@ class LocalLease:
         self._timer: asyncio.TimerHandle | None = None
 
     def permit(self) -> int | None:
-        """Return None without a valid lease.
-
-        Otherwise return a number that grows whenever an actor may have moved away.
-        """
+        """Return a counter that grows whenever an actor may have left this node, or None without a valid lease."""
         end = self._ends
         return self.number if end is not None and (self._now() < end or self.assured()) else None
 

@@ -186,9 +186,9 @@ class OutboxBackend(Backend):
         return Table().find(result_id, self.alias)
 
     def _has_local_node(self, task: Task, row: Row) -> bool:
-        """Return whether a node in this process may already have the run of an outbox row.
+        """Return whether a node in this process may already have started the task in this row of the outbox.
 
-        The caller then asks that node, which also starts the test fixture `orbit_node`.
+        The caller then asks that node for the result. In a test, that request also starts the fixture `orbit_node`.
         """
         return not row.problem and local_nodes.find(self._type_of(task)) is not None
 

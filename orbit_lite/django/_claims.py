@@ -41,20 +41,21 @@ class Strangers:
 
     @property
     def has_suspects(self) -> bool:
-        """Whether an unknown node has claimed rows, so that `are_found` has something to decide."""
+        """Whether a node that is not known as a member has claimed outbox rows. `are_found` judges such nodes."""
         return bool(self._suspects)
 
     def see(self, claims: Iterable[int], now: float) -> None:
-        """Record the unknown nodes behind these fresh claims as suspects."""
+        """Remember the nodes that have made these recent claims of outbox rows, unless they are known members."""
         for claim in claims:
             signature = claim >> _BITS
             if signature >> _BITS == _CONSTANT and signature not in self._members:
                 self._suspects.setdefault(signature, now)
 
     def are_found(self, members: Iterable[NodeId], now: float) -> bool:
-        """Return whether a suspect has failed to become a member in time, and so belongs to another cluster.
+        """Return whether a node of another cluster takes tasks from the outbox.
 
-        Such a node is then forgotten, until its next claim makes it a suspect again.
+        That is a node which has claimed rows, and has not appeared among the `members` in time. It is then forgotten
+        until its next claim.
         """
         self._members.update(map(_signature, members))
         suspects = {signature: seen for signature, seen in self._suspects.items() if signature not in self._members}

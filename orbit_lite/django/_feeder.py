@@ -138,7 +138,10 @@ class _OutboxFeeder:
         wait([self._stopped], seconds)
 
     def _feed(self, table: Table) -> None:
-        """Poll until the feeder stops, or SQLite's file is replaced. A connection would stay with the old file."""
+        """Poll the outbox until the feeder stops, or until the SQLite database's file is replaced.
+
+        After a replacement, the open connection would keep using the old file.
+        """
         file = sqlite_file(table.connection)
         opened = _identity_of(file)  # before the connection, which would create a missing file
         table.connection.make_debug_cursor = table.connection.make_cursor  # `DEBUG` would log each poll
@@ -201,7 +204,10 @@ class _OutboxFeeder:
         return None
 
     def _write_outcomes(self, table: Table) -> None:
-        """Delete or postpone the rows whose starts have ended. If that fails, their claims expire."""
+        """Delete the outbox rows whose runs have started, and postpone the rows whose runs could not be started.
+
+        If this write fails, the node's claims on those rows expire by themselves.
+        """
         ended = [row for row, start in self._starts.items() if start.done()]
         outcomes = {row: self._starts.pop(row).result() for row in ended}
         started = [row for row, error in outcomes.items() if error is None]

@@ -29,7 +29,7 @@ class Call(TypedDict):
 
 
 class Attempt(TypedDict):
-    """The record of one attempt at a task. That of the successful attempt has the `value`, and is the run's result."""
+    """The record of one attempt at a task. Only a successful attempt has a `value`; its record is the run's result."""
 
     node: str
     began: int

@@ -79,7 +79,7 @@ class Table:
         return None if due is None else max(0, int(due) - _time_in(0)) / 1000
 
     def claims_ending(self, earliest: float, latest: float) -> list[int]:
-        """Return the numbers of some claims that expire between `earliest` and `latest` seconds from now."""
+        """Return the claim numbers of some outbox rows whose claims expire `earliest` to `latest` seconds from now."""
         window = f"due BETWEEN {_time_in(earliest)} AND {_time_in(latest)}"
         found = self._execute(f"SELECT claim FROM {_NAME} WHERE {window} AND failures = 0 LIMIT 200")
         return [claim for (claim,) in found]
@@ -114,7 +114,10 @@ class Table:
         )
 
     def delete(self, rows: Collection[Row]) -> None:
-        """Delete rows. An id alone may belong to a new row by now, if the table has been flushed or restored."""
+        """Delete these rows from the outbox, matching both their id and their `result_id`.
+
+        The id alone may belong to a new row by now, if the table has been flushed or restored.
+        """
         params = ", ".join(["%s"] * len(rows))
         self._execute(
             f"{self._delete} FROM {self._by_id} WHERE {_among([row.id for row in rows])} AND result_id IN ({params})",

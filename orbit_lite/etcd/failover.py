@@ -93,10 +93,10 @@ class Failover:
         is_idempotent: bool,
         needs_leader: bool = True,
     ) -> R:
-        """Run `attempt(channel, seconds)` on one member after the other, until it succeeds.
+        """Run `attempt(channel, seconds)` on one member of etcd after the other, until it succeeds.
 
-        Raises the last error of a member that could be reached, if any. Its `executed` is NO only if that holds for all
-        attempts.
+        If no attempt succeeds, raise the last error of a member that could be reached, if there was such a member. The
+        error's `executed` is NO only if none of the attempts can have taken effect.
         """
         login, now = self.login, monotonic()
         end = now + (self.timeout if timeout is None else seconds_of(timeout, "timeout"))
@@ -161,7 +161,10 @@ class Failover:
                 self.pool.unpin(url)
 
     async def _addresses(self, endpoint: Endpoint, timeout: float) -> list[str]:
-        """Return the URL of each address of an endpoint. If the lookup fails, return those that are in use."""
+        """Resolve an endpoint's host name, and return a URL for each of its addresses.
+
+        If the lookup fails, return the endpoint's URLs that are in use already.
+        """
         try:
             async with asyncio.timeout(timeout):
                 is_direct = self.pool.credentials.proxy_for(endpoint) is None

@@ -32,7 +32,10 @@ class Revision(int):
 
     @staticmethod
     def FromString(data: bytes) -> int:  # noqa: N802  # the name by which a channel decodes
-        """Return the revision. Fast path: it reads the usual form itself, and leaves others to the codec."""
+        """Return the revision in a serialized response of etcd.
+
+        The usual byte layout is parsed here, for speed. Any other layout goes to the protobuf decoder.
+        """
         if not FAST or (match := _HEADER(data)) is None or data[1] != len(data) - 2:
             return decode(pb.HeaderResponse, data).header.revision
         revision = 0

@@ -113,7 +113,11 @@ class Watch:
         return events
 
     async def _receive(self, stream: _Stream) -> pb.WatchResponse:
-        """Return the next response. After a silence, check that the member lives, and ask it for progress."""
+        """Return the watch stream's next response.
+
+        Whenever the stream is silent for a while, check that the etcd member still answers, and ask it to report the
+        watch's progress.
+        """
         patience = self._failover.timeout * ATTEMPT_SHARE
         while True:
             try:

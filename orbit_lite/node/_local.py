@@ -125,13 +125,16 @@ class LocalNode:
 
     @property
     def _listed_info(self) -> NodeInfo:
-        """The description that the node registers in its directory. It hides a drain until the drain is announced."""
+        """The description that the node registers in its directory.
+
+        A draining node still describes itself as ACTIVE here, until it has announced its drain.
+        """
         if self.state is NodeState.DRAINING and self._claims_its_actors:
             return replace(self.info, status=NodeStatus.ACTIVE)
         return self.info
 
     async def _check_clock(self) -> None:
-        """Compare `_clock` with those of the members, if the node has a network and has not done so lately."""
+        """Compare this node's clock with the other members' clocks, if it has a network and has not done so lately."""
 
     def announcement(self) -> Announcement:
         """Return what the node tells its peers about itself."""

@@ -24,7 +24,11 @@ _EARLIER_RELEASES: Final = (None, "3", "4")
 
 
 def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
-    """Let a shard use dormant recoveries, and return the part that compares them with the runs that it executes."""
+    """Return the component of a node that finds the workflow runs which one shard should execute, but has lost.
+
+    It compares the executing runs with their dormant recoveries: scheduled calls that never fall due, and that name
+    each run's shard. This function also lets the shard use such recoveries.
+    """
     engine = actors._workflows.engine
     shared = actors._shared
     tasks = Tasks()
@@ -54,9 +58,10 @@ def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
 
 
 def orphans_part(node_id: NodeId, directory: Directory, records: Records, *, has_database: bool) -> Part:
-    """Return the part that restarts the runs of nodes that are gone, by firing their dormant recoveries.
+    """Return the component of a node that restarts the workflow runs of nodes that have left the cluster.
 
-    Of the members that can do this, only the member with the lowest id acts.
+    It fires those runs' dormant recoveries, which are scheduled calls that never fall due by themselves. Of the members
+    that can do this, only the member with the lowest id acts.
     """
     tasks = Tasks()
     news = asyncio.Event()

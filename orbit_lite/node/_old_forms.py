@@ -57,7 +57,10 @@ class Members:
 
 
 def peer_joined(self: OrbitNode, info: NodeInfo) -> None:
-    """Announce this node to another one from now on. With Raft or etcd, all members know each other already."""
+    """From now on, announce this node to the node that `info` describes.
+
+    With Raft or etcd this does nothing, because all members know each other already.
+    """
     if isinstance(cluster := self._wiring.membership, AnnouncedMembership):
         cluster._announcer.add(info.url)
 

@@ -108,7 +108,10 @@ class Setup:
 
     @property
     def part(self) -> Part:
-        """The part that cleans up. List it first, so that it closes after all actors have ended."""
+        """The component of the node that runs the clean-up of the user's setup functions when the node stops.
+
+        Put it first among the node's components. They close in reverse order, so all actors have ended by then.
+        """
         return Part("setup", close=self.close)
 
     async def run(self) -> None:

@@ -110,7 +110,7 @@ class Wiring(Generic[_Hosting]):
         self.work.append(orphans_part(node.node_id, self.homes, records, has_database=storage.database is not None))
 
     def _finish_steps(self, node: LocalNode) -> Part:
-        """Return the part whose drain waits for running workflow steps, while the node still serves calls."""
+        """Return the component of the node that waits for running workflow steps in a drain, while calls still run."""
 
         async def drain(limit: float) -> Drained | None:
             if not node.registry._workflows.programs:
@@ -159,7 +159,10 @@ class Wiring(Generic[_Hosting]):
         return Feeders(node.registry, fed).part
 
     def _is_held(self) -> bool:
-        """Return whether the node must not start runs by itself: a restore has paused them, or it is behind the log."""
+        """Return whether the node must not start workflow runs by itself.
+
+        It must not while a restore has paused the runs, or while the node is behind the Raft log.
+        """
         return self.raft is not None and (self.raft.holds_calls or self._is_behind)
 
     def _deliver(self, node: LocalNode) -> Part:
@@ -184,7 +187,7 @@ class Wiring(Generic[_Hosting]):
 
     @property
     def parts(self) -> Parts:
-        """All parts that this object has built. A simulated node needs no others."""
+        """All components of the node that this object has built. A simulated node needs no other components."""
         return Parts(*self.foundation, *self.work)
 
     @property

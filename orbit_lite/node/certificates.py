@@ -287,7 +287,10 @@ class Certificates:
             await asyncio.to_thread(self._renew_expired)
 
     def _check_founding(self, file: ClusterFile) -> None:
-        """Raise ConfigurationError if a member's new credentials have another founding id, as after a restore."""
+        """Raise ConfigurationError if a member's old and new credentials have different founding ids.
+
+        The ids differ if the cluster was founded anew in between, as by a restore from a backup.
+        """
         is_member = self.file.exists() and _had_cluster(self.file.parent)
         if is_member and ClusterFile.read(self.file).founding != file.founding:
             raise ConfigurationError("a restore lies between this node and that cluster: join with an empty --data-dir")

@@ -97,7 +97,10 @@ def _share_of(config: ActorConfig, shards: int) -> ActorConfig:
 
 
 def _running(members: Callable[[], Sequence[NodeView]]) -> list[NodeInfo]:
-    """Return the members that are not known to have left. To a node without a lease, none is `reachable`."""
+    """Return the members that are not known to have left the cluster.
+
+    `reachable` alone cannot decide this, because a node without a lease sees no member as reachable.
+    """
     present = [view.node for view in members() if view.reachable or not view.last_error]
     return [node for node in present if node.status is not NodeStatus.STOPPED]
 
@@ -275,16 +278,17 @@ class GrpcHosting(Hosting):
         return self.actors.in_flight + self._connections.in_flight
 
     def _is_partner(self, node_id: NodeId) -> bool:
-        """Return whether a node is in `partners`, and is not a member.
+        """Return whether a node belongs to another cluster, and is listed in the setting `partners`.
 
-        Clusters that share one list of `partners` have their own members in it, too.
+        Membership must be checked, because clusters that share one such list find their own members in it, too.
         """
         return node_id in self._config.partners and all(view.node.id != node_id for view in self._members())
 
     def _caller(self, guard: Guard) -> tuple[str, str]:
         """Return the current client's name and rights, from which the ids of its transactions are derived.
 
-        The rights are "" while any member lacks such derived ids, because that member would not find the outcomes.
+        The rights are "" while any member runs a release without derived ids, because that member would not find the
+        outcomes of transactions under such ids.
         """
         name, rights = guard._client()
         is_early = rights and any(

@@ -391,11 +391,11 @@ class OrbitNode(LocalNode, ActorAccess):
         return self._of_all_shards(chain(process_samples(), self._parts.samples()))
 
     def actor_samples(self) -> Iterator[Sample]:
-        """Yield the metrics of the actors, and perhaps others. This is cheaper than `samples`."""
+        """Yield the metrics of the actors. Other metrics may come with them. This is cheaper than `samples`."""
         return self._of_all_shards(self.actors.samples())
 
     async def _ask_shards(self, name: str, *arguments: object) -> list[Any]:
-        """Run the query `name` on each shard from 1 on, and return their answers."""
+        """Call the method `name` in each shard except shard 0, and return the answers."""
         return [] if self.supervisor is None else await self.supervisor.query(name, *arguments)
 
     def _of_all_shards(self, own: Iterator[Sample]) -> Iterator[Sample]:

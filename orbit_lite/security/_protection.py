@@ -204,7 +204,7 @@ class Protection:
             self._pool.drop(is_refused)
 
     def _end_expired(self, now: float) -> None:
-        """Close connections whose certificate has expired, unless the peer has a new one that is not revoked."""
+        """Close each connection whose peer's certificate has expired, unless the peer has a new, valid certificate."""
         record = self._certificates.record
 
         def has_expired(peer: Peer) -> bool:

@@ -179,7 +179,10 @@ def read_private(path: Path) -> str:
 
 
 def _is_exposed(about: os.stat_result) -> bool:
-    """Return whether other users can access a file. A group may read another owner's file, as in Kubernetes secrets."""
+    """Return whether a file's permissions let other users access it.
+
+    If another user owns the file, its group may read it, because Kubernetes mounts secrets that way.
+    """
     return mode_allows(about, 0o077 if about.st_uid == user_id() else 0o037)
 
 

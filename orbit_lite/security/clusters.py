@@ -123,7 +123,7 @@ def _answers_in_plain_text(url: str) -> bool:
 
 
 def _place(url: str) -> tuple[str | None, int | None]:
-    """Return host and port. All local addresses count as the same host."""
+    """Return the host and port of a URL, for comparing addresses. All loopback addresses give the same host."""
     endpoint = Endpoint.parse(url)
     address = ip_of(endpoint.host or "")
     return _HERE if address is not None and address.is_loopback else endpoint.host, endpoint.port

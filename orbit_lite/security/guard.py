@@ -154,7 +154,10 @@ class Guard:
         return caller.name, self._rights(caller) if isinstance(caller, Identity) else "none" if self._rules else ""
 
     def _conceal(self, error: BaseException) -> None:
-        """Remove from an error which actor holds a unique value, unless the caller may query that actor's type."""
+        """Remove from an error about a unique index the name of the actor that already has the value.
+
+        The name stays if the caller may query that actor's type.
+        """
         if isinstance(error, OrbitError) and (call := _call_of_client()) and isinstance(call.identity, Identity):
             may_query = partial(self._rules._allow_query, caller=call.identity)
             error.message = without_holder(error.message, may_query)

@@ -165,7 +165,7 @@ class _Bar:
 
 @dataclass(frozen=True, slots=True)
 class _BarName:
-    """A log entry that revokes the certificates of a name that a restored log has no record of."""
+    """A log entry that revokes a client's certificates by its name, if they are missing from a restored log."""
 
     name: str
 
@@ -251,7 +251,10 @@ class SecurityRecord:
         return known is not None and known.is_revoked
 
     def _is_barred(self, serial: str, identity: Identity) -> bool:
-        """Return whether a client's certificate is missing from a restored log, and its name was revoked."""
+        """Return whether a client's certificate is revoked by the client's name alone.
+
+        That applies only to certificates that are missing from the log, because it was restored from an earlier backup.
+        """
         is_named = self._barred is not None and identity.name in self._barred and Role.NODE not in identity.roles
         return is_named and serial.lower().lstrip("0") not in self._issued
 
@@ -398,7 +401,7 @@ class SecurityRecord:
         return found
 
     def _sweep(self, now: int) -> None:
-        """Drop expired entries. Keep the signing CA: without it, nobody could rotate it."""
+        """Drop expired CAs, certificates and invitations. The signing CA stays even then, so that it can be rotated."""
         newest = self.newest
         for digest in [one for one, trust in self._authorities.items() if trust.expires <= now and one != newest]:
             del self._authorities[digest]

@@ -115,7 +115,10 @@ class Upkeep:
             await self._wait(pause, members)
 
     async def _wait(self, seconds: float, members: tuple[str, ...]) -> None:
-        """Wait at most `seconds`, until the record or the members change: the node's file lists their addresses."""
+        """Wait at most `seconds`, until the cluster's record of certificates or the members' addresses change.
+
+        The addresses matter because the node's cluster file lists them.
+        """
         while seconds > 0 and not self._news.is_set() and self._registrar.others == members:
             with suppress(TimeoutError):
                 async with asyncio.timeout(min(seconds, _POLL)):

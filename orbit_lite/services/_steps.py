@@ -86,7 +86,10 @@ class RunnerPeers:
         self._channels: dict[str, dict[Channel, int]] = {}
 
     def own_address(self) -> str:
-        """Return the text by which other nodes find this shard: founding id, URL and shard id. Empty without a URL."""
+        """Return the text by which other nodes find this shard, or "" if the shard has no URL.
+
+        The text consists of the cluster's founding id, the URL, and the shard's id.
+        """
         url = self._url_of(self._shard)
         return url and f"{self._founding()} {url} {self._shard}"
 
@@ -145,7 +148,10 @@ class RunnerPeers:
 
     @contextmanager
     def _stub(self, url: str) -> Iterator[lite.StepsStub]:
-        """Lend a stub outside the pool, whose breaker would hide whether a port is closed or silent."""
+        """Provide a gRPC stub for the node at `url` for a `with` block, on a channel outside the connection pool.
+
+        The pool's circuit breaker would hide whether the port is closed, or merely does not answer.
+        """
         channels = self._channels.get(url, {})
         channel = next((channel for channel, calls in channels.items() if calls < self._max_streams), None)
         if channel is None:

@@ -137,7 +137,10 @@ def _end(call: ServerCall[bytes, bytes], error: OrbitError) -> None:
 
 
 def _send_now(call: ServerCall[bytes, bytes], updates: Sequence[Update]) -> int:
-    """Send as many updates as fit without waiting, and return their number. This is the call's `Outlet`."""
+    """Send a subscriber as many updates as flow control allows without waiting, and return their number.
+
+    This function serves as the subscription's `Outlet`.
+    """
     sent = 0
     try:
         for update in updates:

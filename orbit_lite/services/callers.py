@@ -48,7 +48,10 @@ SHARD_METADATA = "orbit-shard"
 
 
 def addressed_to(shard: NodeId) -> dict[str, str] | None:
-    """Return the metadata that routes a request without an actor to its shard through the node's main port."""
+    """Return the metadata that tells a node's main port to forward a request to this shard; None for shard 0.
+
+    It is for requests that name no actor.
+    """
     index = split_shard(shard)[1]
     return {SHARD_METADATA: str(index)} if index else None
 
@@ -97,7 +100,7 @@ def check_voter(what: str) -> None:
 
 
 def check_name(node_id: NodeId, kind: type[ClusterError] = ClusterError) -> None:
-    """Raise `kind` if the calling node has a certificate for another node than `node_id`."""
+    """Raise an error of the class `kind` if the caller's certificate belongs to a node other than `node_id`."""
     call = current_call()
     identity = None if call is None else call.peer.identity
     if isinstance(identity, Identity) and identity.node_id != node_id and not identity._is_shared:

@@ -43,7 +43,7 @@ def doctor(*, node: Remote, as_json: bool) -> int:
 
 
 async def see(endpoint: str, timeout: float) -> list[Patient]:
-    """Collect the measurements of all members that the node at `endpoint` knows. That node's come first."""
+    """Collect the health measurements of all members that the node at `endpoint` knows, beginning with that node."""
     from orbit_lite._admin.doctor.visits import visit_all
 
     return await visit_all(remote(endpoint, timeout))

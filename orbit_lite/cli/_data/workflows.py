@@ -122,7 +122,10 @@ def list_(
 
 
 def _why(one: dict[str, Any]) -> str:
-    """Return a note for a run's JSON document: the run's problem, or else the signals or time that it waits for."""
+    """Return a short note on a workflow run, given as JSON: its error text, or else what it waits for, or "".
+
+    A run may wait for signals, or until a time.
+    """
     if one["status"] not in ("queued", "waiting") or one["problem"]:
         return one["problem"] or ""
     signals = f"for {', '.join(one['signals'])}" if one["signals"] else ""

@@ -138,7 +138,7 @@ class PostgresKeys:
 
     @asynccontextmanager
     async def _call(self) -> AsyncIterator[None]:
-        """Let one call at a time use the connection and the mirror, within the time limit."""
+        """Lock the connection and the in-memory copy of the keys for an `async with` block, with a time limit."""
         try:
             async with asyncio.timeout(self._timeout), self._lock:
                 yield
@@ -197,7 +197,10 @@ class PostgresKeys:
     # ------------------------------------------------------------ the work of `follow`
 
     async def _wait_for_news(self) -> None:
-        """Wait until another call has found changes or the next poll is due. If a poll is due, make it."""
+        """Wait until another operation has found changed keys, or until the next poll of the database is due.
+
+        If a poll is due, make it.
+        """
         with suppress(builtins.TimeoutError):
             async with asyncio.timeout_at(self._next_poll):
                 await self._has_news.wait()

@@ -80,7 +80,7 @@ AND (value IS NULL OR revision <> ALL({_LATEST}))
 
 
 class Poll(NamedTuple):
-    """The answer to a poll.
+    """The database's answer when a node polls it for changed keys and expired leases.
 
     Attributes:
         rows: the log from the revision that the node knows. The row of that revision lacks its value.

@@ -115,7 +115,7 @@ class AnnouncedDirectory:
         """Do nothing: an actor's home is computed from its name, so there is no placement to release."""
 
     def awaited(self, addressable_type: str) -> str | None:
-        """Return None, which means that this directory waits for nothing before it places actors."""
+        """Return None: this directory never has a reason to delay the placement of actors."""
         return None
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:

@@ -197,7 +197,7 @@ class MemberTable:
         self._by_url[info.url] = info.id
 
     def _host(self, node_id: NodeId, types: frozenset[str]) -> None:
-        """Set the types that the node hosts. The cost depends only on what has changed."""
+        """Set the actor types that the node hosts. The cost grows only with the number of added and removed types."""
         before = self._hosted.get(node_id, frozenset())
         if types == before:
             return
@@ -264,7 +264,7 @@ class MemberTable:
         return self._self[0].url if self._self is not None and node_id == self.node_id else self._seeds.get(node_id)
 
     def views(self, now: float) -> list[NodeView]:
-        """Return all members for operators: ourselves first, then sorted by id."""
+        """Return the status of each member as operators see it: this node first, then the others sorted by id."""
         self.advance(now)
         views = [
             NodeView(

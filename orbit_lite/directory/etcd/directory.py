@@ -195,7 +195,7 @@ class EtcdDirectory:
         return self.seeds.get(node_id) if departed is None else departed[0].info.url
 
     async def _catch_up(self) -> None:
-        """Wait until the view has all members that etcd has."""
+        """Wait until this node's copy of the keys lists all members that etcd has now."""
         try:
             newest = await self._reading.ask("members")
         except OrbitError as error:
@@ -315,11 +315,12 @@ class EtcdDirectory:
 
     @property
     def _doubt(self) -> str:
-        """Why this node sends no calls to the members yet; empty if it does send calls.
+        """The reason why this node sends no calls to the other members yet; empty if it does send calls.
 
-        The keys may be a copy, whose members run another cluster. Such members refuse this node's membership token, but
-        earlier releases know no tokens. The keys of a copy expire within a lease, and a member that vouches for the
-        keys (`View.vouch`) proves that they are no copy.
+        The directory's keys may have been copied from another cluster, so that the listed members belong to that
+        cluster. Such members refuse this node's membership token, but members of earlier releases check no tokens.
+        The doubt ends after a lease, within which copied keys expire. It also ends when a member vouches for the keys
+        (`View.vouch`), which proves that they are no copy.
         """
         if (
             self._was_settled
@@ -333,10 +334,10 @@ class EtcdDirectory:
         return ""
 
     def _guess(self, reference: AddressableReference) -> NodeId | None:
-        """Guess the actor's home when the owner of its partition cannot be asked, and cache the guess.
+        """Guess the actor's node when the owner of its partition cannot be asked, and cache the guess.
 
-        The guess is the node that an owner would choose, unless that is this node. Most actors live there, so they stay
-        reachable after their partition's owner has failed.
+        The guess is the node that an owner would choose. Most actors run on that node, so they stay reachable after
+        their partition's owner has failed. If the choice is this node, or there is no host, no guess is made.
         """
         if (chosen := self._placement.place(reference, self.hosts_of(reference.addressable_type))) is not None:
             self._remember(reference, self._view.member(chosen))
@@ -366,14 +367,20 @@ class EtcdDirectory:
 
     @property
     def stalled(self) -> str:
-        """Why partitions stay without an owner; empty if all have one, or if another node has to assign them."""
+        """The reason why this node fails to assign owners to the directory's partitions.
+
+        It is empty if all partitions have an owner, or if another node has to assign them.
+        """
         if (problem := self.session.assignment_problem) and (count := self._view.ownerless):
             return f"{count} of {PARTITIONS} partitions have no owner, and this node cannot assign them: {problem}"
         return ""
 
     @property
     def cold_start(self) -> str:
-        """Why this node's partitions place no actors yet although no node has failed; empty if they do not wait."""
+        """The reason why this node's directory partitions place no actors yet after a start; empty if they do.
+
+        Waits that the failure of a node causes are not reported here.
+        """
         if self._view.blind_until is None:
             return ""
         gets_share = len(self._view.live) <= PARTITIONS and self._host.info.capabilities.addressable_types
@@ -411,7 +418,10 @@ class EtcdDirectory:
             self.session.lease.number += 1
 
     async def _sweep(self) -> None:
-        """Age the cache, and release actors that never started: their calls were cancelled, or named no method."""
+        """Once per lease, drop old cache entries, and release the actors that were placed here but never started.
+
+        An actor never starts if its call was cancelled, or named a method that does not exist.
+        """
         while True:
             due = list(self._unchecked)
             await asyncio.sleep(self.session.lease_duration)

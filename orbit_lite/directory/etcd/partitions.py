@@ -110,7 +110,10 @@ class Partitions:
         return None if member is None else member.info.id
 
     def host_of(self, actor: str, epoch: int) -> NodeId | None:
-        """Return the node that may run the actor under this epoch, if this node owns its partition."""
+        """Return the node that may run the actor under this epoch.
+
+        Return None if there is no such node, or if this node does not own the actor's partition.
+        """
         table = self.tables.get(self._owners[partition := partition_of(actor)])
         entry = None if table is None else table.partitions.get(partition, {}).get(actor)
         return self.node_of(entry[0]) if entry is not None and entry[1] == epoch else None
@@ -192,10 +195,11 @@ class Partitions:
         return True
 
     async def _eject(self, table: Table, registrations: Sequence[int]) -> None:
-        """Delete the keys of nodes that reach etcd but have not answered this node for a whole lease.
+        """Remove from the cluster the nodes that reach etcd, but have not answered this node for a whole lease.
 
-        Such nodes would block every new owner. But the fault may be this node's. So most members must have answered,
-        and this node spares the members that may have ejected it earlier.
+        Such nodes would keep every new owner of a partition waiting for their reports, so their keys are deleted. But
+        the fault may be this node's. Therefore it acts only if most members have answered, and it spares the members
+        that may have ejected this node earlier.
         """
         if len(table.reported) <= len(registrations):
             return

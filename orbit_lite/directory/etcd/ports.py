@@ -100,7 +100,7 @@ class Store(Protocol):
         ...
 
     async def read(self, key: str) -> tuple[Entry | None, int]:
-        """Return one key, and etcd's revision."""
+        """Return a key's entry (None if the key is absent), and the store's current revision."""
         ...
 
     async def newest(self, known: int) -> int:

@@ -41,7 +41,10 @@ class Table:
         self.check()
 
     def check(self) -> bool:
-        """Return whether the table is complete: all nodes that may host actors of earlier owners have reported."""
+        """Return whether the table lists all actors of its partitions.
+
+        It does once each node that may host actors from earlier owners of the partitions has reported its actors.
+        """
         view = self._view
         if not self.is_complete:
             if self._listings != view.listings:
@@ -131,7 +134,11 @@ class Holding(NamedTuple):
 
 
 class Holdings:
-    """The actors that this node may run under one registration, whose id is `life`."""
+    """The actors that this node may run during one registration in the cluster.
+
+    Attributes:
+        life: the id of that registration.
+    """
 
     def __init__(self, registration: int, view: View) -> None:
         self.life = registration
@@ -139,18 +146,19 @@ class Holdings:
         self._view = view
 
     def accept(self, reference: AddressableReference, partition: int, owner: Owner, epoch: int) -> None:
-        """Record that an owner has granted the actor to this node, unless the partition has a new owner by now.
+        """Record that the owner of the actor's partition has allowed this node to run the actor.
 
-        This node may already have sent the new owner a report that lacks the actor.
+        Ignore the grant if the partition has a new owner by now, because this node may already have sent the new owner
+        a list of its actors that lacks this actor.
         """
         if self._view.owners[partition] == owner:
             self.actors[reference] = Holding(epoch, partition)
 
     def may_report(self, owner: Owner, registration: int) -> bool:
-        """Return whether this node may report its actors to a new owner.
+        """Return whether this node may send the list of its actors to the new owner of a partition.
 
-        The request must name this registration. And the view must know the new owner, so that `accept` refuses the
-        grants of earlier owners.
+        The request must name this node's current registration. And this node's copy of the keys must show the new
+        owner, so that `accept` refuses the grants of earlier owners.
         """
         return registration == self.life and owner in self._view.owners
 

@@ -113,13 +113,14 @@ class View:
             self._senior = member
 
     def confirm(self, moment: float) -> list[NodeId]:
-        """End the waits for vanished nodes that have run out by `moment`.
-
-        Return the departed nodes that are dropped now.
+        """Stop waiting for nodes whose keys have vanished, if their leases had certainly ended by `moment`.
 
         Args:
-            moment: when this node last saw that etcd still has the history of this view. Only that ends a wait, because
-                a restored etcd may have the key of a vanished node again.
+            moment: when this node last saw that etcd still has the history of this view. The current time would not be
+                safe, because a restored etcd may have the key of a vanished node again.
+
+        Returns:
+            The ids of the nodes that left so long ago that the view forgets them now.
         """
         if self.blind_until is not None and self.blind_until <= moment:
             self.blind_until = None
@@ -138,9 +139,13 @@ class View:
         return forgotten
 
     def vouch(self, term: int) -> None:
-        """Record that a node which knew this term was sure that only current members run actors.
+        """Accept another node's assurance that only current members run actors.
 
-        A node that joins then does not have to wait a lease for nodes that it has never seen.
+        A node that has just joined then does not have to wait a lease for former members that it has never seen.
+
+        Args:
+            term: a term of a partition's owner that the other node knew. The assurance counts only if this term is
+                later than this view's listing of the keys.
         """
         if term > self._listed_term:  # else that node may not know yet what happened before the listing
             self.blind_until = None
@@ -149,7 +154,7 @@ class View:
 
     @property
     def is_settled(self) -> bool:
-        """Whether it is certain that only current members run actors, and no node whose key has vanished."""
+        """Whether only current members can be running actors: no node whose key has vanished may still run any."""
         return self.blind_until is None and not self.suspects
 
     @property

@@ -118,7 +118,7 @@ class Heartbeats:
             self._stuck.note(node_id, actors, self._now())
 
     def silence(self, record: NodeRecord) -> float | None:
-        """Return the seconds since the node's last heartbeat; None if it sends none here."""
+        """Return the seconds since the node's last heartbeat arrived here; None if it sends no heartbeats here."""
         is_heard = self._log.node_id in self._voters and _leases.length_of(record.register) < math.inf
         return self._witness.silence(record.register, self._now()) if is_heard else None
 
@@ -149,7 +149,11 @@ class Heartbeats:
 
     @property
     def _possible_voters(self) -> frozenset[NodeId]:
-        """The members to stay connected to: a majority may need a new voter at once, and a dial can outlast a lease."""
+        """The members to which this node keeps a connection for heartbeats, even if they do not vote yet.
+
+        A new voter's answer may be needed for a majority at once, and connecting can take longer than a lease. In a
+        large cluster the set is empty.
+        """
         members = self._log.get_cluster_nodes()
         return frozenset(members if len(members) <= _FEW_MEMBERS else ())
 
@@ -263,14 +267,17 @@ class Heartbeats:
             return False
 
     async def _end(self, known: Register) -> None:
-        """Commit a suspicion of a silent node, and expire the node if a majority of the voters confirms its silence."""
+        """Record in the log that a silent node is suspected, and expire it if most voters confirm its silence."""
         if not _leases.is_suspected(known) and not await self._commit(known := _leases.suspicion(known)):
             return
         if await self._is_over(known):
             await self._expire(known, _leases.length_of(known))
 
     async def _outwait(self, known: Register) -> None:
-        """Suspect a stuck node that has no heartbeat lease, wait for its whole lease in the log, and then expire it."""
+        """Expire a node whose event loop is blocked, and whose lease is renewed only by log entries, not by heartbeats.
+
+        First commit a suspicion of the node, then wait for the whole length of its lease, then commit the expiry.
+        """
         suspected, length = known if _leases.is_suspected(known) else _leases.suspicion(known), known.lease_ms / 1000
         for _ in range(3):
             if not await self._commit(suspected):  # again and again, or the log's clock would free all its actors

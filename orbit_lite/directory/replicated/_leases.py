@@ -123,7 +123,10 @@ def plain(info: NodeInfo) -> NodeInfo:
 
 
 def with_length(info: NodeInfo, length: float) -> NodeInfo:
-    """Return a node's description with the tag for a heartbeat lease of `length` seconds; without it for inf."""
+    """Return a node's description with a tag that says that its heartbeat lease lasts `length` seconds.
+
+    If `length` is infinite, the description gets no such tag.
+    """
     tags = plain(info).capabilities.tags
     return _tagged(info, tags if length == math.inf else {**tags, _LENGTH: str(math.ceil(length * 1000))})
 
@@ -179,7 +182,10 @@ def held_by(register: Register) -> list[AddressableReference]:
 
 
 def is_replaceable(node_id: NodeId, voters: Collection[NodeId]) -> bool:
-    """Return whether the other voters form a majority without the node. If not, a short lease would gain nothing."""
+    """Return whether the other voters form a majority without the node.
+
+    Otherwise the cluster cannot replace the node when it fails, so a short lease would gain nothing.
+    """
     return 2 * sum(voter != node_id for voter in voters) > len(voters)
 
 
@@ -226,9 +232,10 @@ class Pace:
         return usable(length, self._grace) - self.interval
 
     def note(self, gap: float, now: float) -> None:
-        """Record the delay of a renewal.
+        """Record how late a renewal of the lease was.
 
-        `gap` is the seconds from sending one accepted heartbeat to the next's answer.
+        Args:
+            gap: the seconds from sending one accepted heartbeat until the answer to the next accepted heartbeat.
         """
         delay = gap - self.interval
         if delay < self._bears(self._lengths[-1]):  # else it was an outage, which no lease would have outlasted

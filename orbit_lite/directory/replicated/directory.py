@@ -348,10 +348,11 @@ class ReplicatedDirectory:
         return ends
 
     def _assured(self) -> float:
-        """Return the seconds for which this node's lease lasts even without a renewal; 0 unless it is the only member.
+        """Return the seconds for which a cluster's only member keeps its lease without a renewal; 0 for other nodes.
 
-        Only the node's own ticks of the cluster's clock use up that lease, so its replica says how much is left. The
-        result is half of that, to allow for ticks that are not applied yet.
+        A lease runs out by the cluster's clock, and only this node's `Tick` entries advance that clock. So the local
+        replica shows how much of the lease is left. The result is half of that time, to allow for ticks that are not
+        applied yet.
         """
         log, registration = self._log, self._registration
         is_raft = self._heartbeats is not None or isinstance(log, RaftConsensus)
@@ -386,7 +387,10 @@ class ReplicatedDirectory:
     # ------------------------------------------------------------ the leases of others
 
     def _witness(self, request: Renew | Testify) -> Answer:
-        """Answer another member about a lease. Raises ClusterError unless this directory runs."""
+        """Answer another member's heartbeat, or the leader's question about a silent node.
+
+        Raises ClusterError unless this directory runs.
+        """
         if self._heartbeats is None:
             raise ClusterError("this node is no witness of leases now", code=Status.UNAVAILABLE)
         return self._heartbeats.answer(request)
@@ -506,7 +510,10 @@ class ReplicatedDirectory:
 
     @property
     def _is_starting(self) -> bool:
-        """Whether this node waits for its first registration. The replica may know only its previous incarnation."""
+        """Whether this node still waits for its first registration since it started.
+
+        Until then, the local replica may show only the registration from before the restart.
+        """
         return not self._registration.has_begun.is_set() and self._registration.info is not None and bool(self._tasks)
 
     def _is_me(self, node_id: NodeId) -> bool:
@@ -554,9 +561,10 @@ class ReplicatedDirectory:
         raise AddressableNotFound(str(reference))
 
     async def _carried(self, reference: AddressableReference) -> NodeId | None:
-        """Try to place the actor through a log entry that it shares with other work, and return its home.
+        """Try to place the actor by adding its placement to a log entry for other work. Return the actor's node.
 
-        Return None if the actor still has no home. The caller then sends a separate command, whose reply says why.
+        Return None if the actor still has no node. The caller then sends a separate `Place` command, whose reply gives
+        the reason.
         """
         if self.carry is None or (home := self._next_home(reference)) is None:
             return None
@@ -638,9 +646,9 @@ class ReplicatedDirectory:
             return reply
 
     async def _measure_time(self) -> None:
-        """Advance the cluster's clock while this node leads.
+        """While this node is the leader, regularly write `Tick` entries, which advance the cluster's clock.
 
-        Skip that while heartbeats alone govern all nodes' leases.
+        No ticks are written while all leases depend only on heartbeats.
         """
         loop = asyncio.get_running_loop()
         measured: tuple[int, float] | None = None  # the term, and the time of its last tick

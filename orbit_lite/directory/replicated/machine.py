@@ -110,7 +110,10 @@ class PlacementChange:
 
 @dataclass(frozen=True, slots=True)
 class NodeFull:
-    """An actor was refused because the node is at its limit. The node may deactivate idle ones."""
+    """Reports that an actor was not placed on a node because the node is at its limit of actors.
+
+    The node may then deactivate idle actors.
+    """
 
     index: int
     node_id: NodeId
@@ -270,7 +273,7 @@ class DirectoryMachine:
         self._tell(NodeChange(self.index, node_id, None))
 
     def _evict(self, node_id: NodeId, keep: frozenset[str] = frozenset()) -> None:
-        """Remove the homes of the node's actors, except for those of the types in `keep`."""
+        """Remove the placements of the node's actors, except for actors whose type is in `keep`."""
         actors = self._on_node.pop(node_id, set())
         kept = {reference for reference in actors if reference.addressable_type in keep} if keep else set()
         for reference in actors - kept:
@@ -394,7 +397,7 @@ def _slack(lease_ms: int) -> int:
 
 
 def _refusal(register: Register, known: Register) -> Refused | None:
-    """Return the refusal of a registration that is older than the known one, or None."""
+    """Return a refusal if the command `register` is older than the node's recorded command `known`, else None."""
     node_id = register.info.id
     if register.incarnation < known.incarnation:
         return Refused(Refusal.SUPERSEDED, f"{node_id} was started again as incarnation {known.incarnation}")

@@ -235,7 +235,7 @@ class Registration:
     async def _await_support(self) -> None:
         """Wait briefly until a majority of the voters answers the heartbeats of a new registration.
 
-        Without their support, the registration begins with the long lease in the log.
+        If no majority answers, the registration begins with only the long lease, which log entries renew.
         """
         if self._wanted < math.inf and not self._can_rely_on(self._wanted):
             self._is_supported.clear()
@@ -246,7 +246,11 @@ class Registration:
                 await self._ask(Tick(0, 0), timeout=self._request_timeout)  # it changes nothing, but needs an answer
 
     def _prepare(self, info: NodeInfo, now: float) -> Register:
-        """Return the next `Register` entry. It may commit at any time, so assume at once any lease that it shortens."""
+        """Build the node's next `Register` entry for the log.
+
+        If the entry shortens the lease, the node obeys the shorter lease at once, because the entry may commit at any
+        time.
+        """
         if (known := self._suspicion()) is not None:
             if known.info.status is NodeStatus.STOPPED and not self.has_lease:  # it expired before it had a lease
                 self._begin_registration()
@@ -318,7 +322,7 @@ class Registration:
     # ------------------------------------------------------------ the lease
 
     def want(self, length: float) -> None:
-        """Ask for a heartbeat lease of `length` seconds, or for none with inf.
+        """Set the length in seconds of the heartbeat lease that the node should register. Infinity means no such lease.
 
         A shorter lease is registered only once the voters' answers to heartbeats are fresh enough for it.
         """
@@ -328,10 +332,10 @@ class Registration:
             self._renew.set()
 
     def _can_rely_on(self, length: float) -> bool:
-        """Return whether the node can switch to a heartbeat lease of this length.
+        """Return whether the node can switch to a heartbeat lease of `length` seconds.
 
-        A majority must have answered its heartbeats recently enough, and no time that it has promised to its shards may
-        lie beyond that lease.
+        A majority must have answered the node's heartbeats recently enough. And the node must not have allowed its
+        shards to run actors beyond the end of such a lease.
         """
         now, seconds = asyncio.get_running_loop().time(), usable(length, self._grace)
         return now - self.support.since < seconds / 2 and self.promised <= now + seconds
@@ -387,7 +391,10 @@ class Registration:
         return self.lease.permit() is not None
 
     def follow(self, change: Change) -> None:
-        """React to a change of the directory: invalidate `permit` if actors may have left, and answer a suspicion."""
+        """React to a change of the directory that may have taken actors from this node.
+
+        Advance the lease's `permit` counter. If the leader suspects this node of being dead, register again at once.
+        """
         match change:
             case NodeChange(node_id=node_id) if self.info is None or node_id != self.info.id:
                 return

@@ -31,7 +31,10 @@ class DirectoryServer(Protocol):
         ...
 
     async def examine(self) -> Sequence[Contact]:
-        """Return the state of each endpoint of the server, for diagnosis. Empty if the node's readiness says it all."""
+        """Return the state of each endpoint of the server, for diagnosis.
+
+        For PostgreSQL the result is empty, because the node's readiness already shows whether it reaches the server.
+        """
         ...
 
     async def close(self) -> None:

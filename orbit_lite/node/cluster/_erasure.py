@@ -108,7 +108,10 @@ class Eraser:
             (self._folder / _ERASED_FILE).touch()
 
     async def _expire_answers(self) -> None:
-        """Wait until all currently saved answers have expired. They age only while log entries are written."""
+        """Wait until all answers that are now saved for repeated calls have expired.
+
+        Answers age only while log entries are written, so this writes entries if the cluster is idle.
+        """
         records = self._records
         span = records.state.head.now_ms // SPAN_MS
         while records.state.oldest_span <= span:
@@ -119,7 +122,7 @@ class Eraser:
                     await self._tick()
 
     async def _tick(self) -> None:
-        """Write an entry that changes no record. When this returns, the node has applied all earlier ones."""
+        """Commit a log entry that changes no record. When this returns, the node has applied all earlier entries."""
         entry = lite.RecordsEntry(now_ms=max(self._directory.now_ms, self._records.advance_clock()))
         await self._consensus.propose(ACTORS, bytes(entry), timeout=_STEP)
 

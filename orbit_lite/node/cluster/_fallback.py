@@ -87,7 +87,10 @@ class Fallback:
         raft.consensus.on_failed(self._failed)
 
     def part(self, *services: Any) -> Part:
-        """Return the node's part for the fallback, with these services. It must close before the directory does."""
+        """Return the component of the node that starts and closes this fallback, and serves these gRPC services.
+
+        The component must close before the directory does.
+        """
         return Part("fallback", services=services, start=self._start, close=self._close)
 
     def _start(self) -> None:
@@ -128,7 +131,7 @@ class Fallback:
                 await self.others.decide(LiteKind.DIRECTORY, goodbye)
 
     def _is_late(self, directory: ReplicatedDirectory) -> bool:
-        """Return whether the node waits for the state or for entries, although its cluster works."""
+        """Return whether the node still waits for a copy of the state or for log entries, while its cluster works."""
         consensus = self._raft.consensus
         if consensus.get_leader() is None or directory.failure is not None or self._node.state is not NodeState.ACTIVE:
             return False
@@ -148,7 +151,7 @@ class Fallback:
         return [url for node_id in others if (url := consensus.get_address(node_id) or known.get(node_id))]
 
     def check(self) -> bool:
-        """Return whether the node has left consensus. The first time that it has, start stopping its actors."""
+        """Return whether the node has left consensus. On first noticing that, start stopping the node's actors."""
         if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
             self.is_on = True
             asyncio.get_running_loop().call_soon(self._end_waits)  # one of them may be running
@@ -156,7 +159,10 @@ class Fallback:
         return self.is_on
 
     def check_others(self) -> bool:
-        """Run `check`, and return whether other members answer for this node, also if it is only behind."""
+        """Return whether the node must ask other members, because it has left consensus or is behind the log.
+
+        This calls `check`, and so may start stopping the node's actors.
+        """
         return self.check() or self.is_behind
 
     def _end_waits(self) -> None:
@@ -164,7 +170,10 @@ class Fallback:
             self._waiting.popitem()[0].cancel()
 
     async def from_own_log(self, answer: Awaitable[_Answer]) -> _Answer | None:
-        """Await an answer from this node's own log. Return None if the node switches to other members meanwhile."""
+        """Await an answer from this node's own Raft log.
+
+        Return None if that log becomes unusable meanwhile, so that the node must ask other members instead.
+        """
         task: Any = asyncio.current_task()
         self._waiting[task], cancels = None, task.cancelling()
         try:
@@ -288,7 +297,10 @@ class Fallback:
         return None
 
     async def unless_failed(self, ask: Callable[[], Awaitable[_Answer | None]]) -> _Answer | None:
-        """Return the result of `ask`, or None if other members answer for this node, before or after the call."""
+        """Return the result of `ask()`, or None if this node's own log is unusable before or after that call.
+
+        The log is unusable while the node has left consensus or is behind. Other members then answer for the node.
+        """
         try:
             answer = None if self.check_others() else await ask()
         except OrbitError:

@@ -88,7 +88,7 @@ class Voters:
         return self._reasons.get(node_id, "")
 
     def warnings(self) -> tuple[str, ...]:
-        """Return a warning while voters are missing and, on the leader, one for each stalled member."""
+        """Return a warning if the cluster has too few voters. The leader adds a warning for each stalled follower."""
         consensus = self._consensus
         followers = consensus.status().followers if consensus.is_leader() else ()
         warnings = [describe_stall(follower.node_id, follower.stall) for follower in followers if follower.stall]
@@ -119,7 +119,11 @@ class Voters:
             await asyncio.sleep(_PAUSE)
 
     async def _check_candidates(self) -> None:
-        """Check all candidates before any is promoted: half of a pair would make the cluster less safe."""
+        """Find out for each learner that could become a voter whether anything prevents its promotion.
+
+        All are checked before any is promoted: learners are promoted in pairs, and promoting only one of a pair would
+        make the cluster less safe.
+        """
         operations = Operations(self._consensus._running())
         candidates = self._candidates()
         reasons = await asyncio.gather(*map(operations.why_no_vote, candidates))

@@ -115,7 +115,7 @@ class Announcer:
                 unproven += 1
 
     def announce_soon(self) -> None:
-        """Announce to every peer without waiting for its turn."""
+        """Make the next announcement to each peer happen now, instead of at the end of its interval."""
         for peer in self._peers.values():
             peer.has_news.set()
 
@@ -247,7 +247,10 @@ class Announcer:
 
     @contextlib.asynccontextmanager
     async def _check(self, host: str) -> AsyncIterator[None]:
-        """Wait for a turn to check an address that was announced from this host. Raises OverloadedError."""
+        """Limit how many addresses that one host has announced are verified at once, for an `async with` block.
+
+        Waits until a slot is free. Raises OverloadedError if too many checks for this host are pending.
+        """
         checks = self._checks.setdefault(host, _Checks(asyncio.Semaphore(_CHECKS_AT_ONCE)))
         if checks.count >= _MOST_CHECKS:
             raise OverloadedError(f"too many nodes are announced from {host or 'one host'} at once")
@@ -325,7 +328,7 @@ class _Peer:
 
 @dataclass(slots=True, eq=False)
 class _Checks:
-    """The announcements from one host that we check, or that wait for a check."""
+    """Counts and limits the pending checks of the addresses that one host has announced."""
 
     turns: asyncio.Semaphore
     count: int = 0

@@ -99,11 +99,14 @@ class ReplicatedState:
 
     @property
     def holds_calls(self) -> bool:
-        """Whether scheduled calls must wait: a restore has paused them, or may have in an entry not yet applied."""
+        """Whether scheduled calls must wait because a restore from a backup has paused them.
+
+        It is also True while the node replays its log, because an entry that is not applied yet may have paused them.
+        """
         return self.restores.is_paused or self.consensus.applied_index < self._opened_at
 
     def _last_held_call(self) -> int | None:
-        """While a restore pauses scheduled calls, return an upper bound on the numbers of the restored calls.
+        """Return an upper bound on the sequence numbers of the scheduled calls that a restore has brought and paused.
 
         Return None if no pause is known. After a restart, the bound may be higher.
         """
@@ -238,7 +241,7 @@ class NodeConsensus(ReplicatedState):
             _log.warning("%s", warning)
 
     def _notify_homes(self, actors: Sequence[str]) -> None:
-        """On the leader, send a commit at once to the nodes of these actors, which a transaction has locked."""
+        """On the leader, tell the nodes that host these actors of a commit at once: a transaction has locked them."""
         consensus = self.consensus
         if not consensus.is_leader():
             return
@@ -284,7 +287,7 @@ class NodeConsensus(ReplicatedState):
         return was_paused
 
     def _may_vote(self, node_id: NodeId) -> bool:
-        """Return whether a node was invited as a voter, if the cluster has certificates."""
+        """Return whether a node was invited as a voter. In a cluster without certificates, every node may vote."""
         record = self._certificates
         voter = Identity.of_node(record._realm or self._config.cluster_id, node_id, *INVITED["voter"])
         # A log that was restored without its keys has a CA that nobody uses.

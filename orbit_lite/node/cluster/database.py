@@ -155,10 +155,10 @@ class PostgresStorage(Storage):
         return any(not view.is_self and _name(view.node) == profile.name for view in members)
 
     async def _check_members(self) -> None:
-        """Check that every running member can use the tables for rows.
+        """Check that every running member can use the database tables in which actors keep their rows.
 
         Raises:
-            MachineMissing: a member cannot use them.
+            MachineMissing: a member cannot use those tables.
             OrbitError: the members are not known for certain.
         """
         directory = self._membership.directory
@@ -282,7 +282,10 @@ class PostgresStorage(Storage):
             await self._database.close()
 
     async def _leave(self) -> None:
-        """Delete this node's presence row, so that other clusters in the schema take over its work at once."""
+        """Delete the database row that shows that this node runs.
+
+        Other clusters that use the same schema then take over the node's work at once.
+        """
         presence = self._store.presence
         if presence.has_row and not self._store.problem:
             with suppress(OrbitError, TimeoutError):  # the row expires
@@ -354,7 +357,7 @@ class SchemaLease:
         )
 
     def renewal(self) -> Write:
-        """Return the write that renews the lease, for a node that is a member."""
+        """Return the database write with which a member renews its cluster's lease on the schema."""
         return self._write(left=self._ttl * 3 / 4, renewals=1)
 
     def _write(self, *, left: float, renewals: int) -> Write:

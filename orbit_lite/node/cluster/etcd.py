@@ -94,10 +94,10 @@ class EtcdMembership(Membership):
     # ------------------------------------------------------------ Membership
 
     def facts(self, facts: Facts) -> Facts:
-        """Return the readiness facts, with the node's lease and any problem of its directory.
+        """Add to the facts about the node's readiness whether it has a lease, and any problem of its directory.
 
-        A node that was ready stays ready while a partition is rebuilt, since all other partitions serve. For the same
-        reason, partitions that get no owner cost only the readiness of the node that should assign them.
+        A node that was ready stays ready while a partition of the directory is rebuilt, since all other partitions
+        serve. For the same reason, if partitions get no owner, only the node that should assign them becomes unready.
         """
         directory, session = self.directory, self.directory.session
         has_lease = directory.permit() is not None
@@ -130,7 +130,10 @@ class EtcdMembership(Membership):
         self.directory.seeds = {**self._node.config.partners, **seeds}
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Refuse a node that hosts actors without `directory`: its actors could run in the cluster, too."""
+        """Raise ClusterError if a node that announces itself hosts actors.
+
+        Such a node lacks the setting `directory`, so the same actors could run both there and in this cluster.
+        """
         if announcement.node.capabilities.addressable_types:
             raise ClusterError(
                 f"the members of this cluster register in a directory: start {announcement.node.id} with "
@@ -138,7 +141,7 @@ class EtcdMembership(Membership):
             )
 
     async def examine(self) -> Sequence[Contact]:
-        """Return how this node reaches each endpoint of etcd."""
+        """Return the state of this node's connection to each endpoint of etcd, for diagnosis."""
         return await self._server.examine()
 
     def _start(self) -> None:

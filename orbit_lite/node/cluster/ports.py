@@ -31,7 +31,7 @@ class Membership(Protocol):
 
     @property
     def presence(self) -> Part:
-        """The part that announces a drain before any work is stopped, so that no more actors are placed here."""
+        """The component of the node that announces a drain before any work stops, so that it gets no more actors."""
         return Part("announcements", drain=self._retreat)
 
     async def _retreat(self, limit: float) -> None:

@@ -78,11 +78,14 @@ class ReplicatedMembership(Membership):
 
     @property
     def presence(self) -> Part:
-        """The part that registers the node once its actors can run, and that announces a drain."""
+        """The component of the node that registers it once its actors can run, and that later announces its drain."""
         return Part("announcements", start=self.directory._may_register.set, drain=self._retreat)
 
     def facts(self, facts: Facts) -> Facts:
-        """Return the readiness facts, with whether the node has a lease, and why it was superseded, if it was."""
+        """Add to the facts about the node's readiness whether it has a lease.
+
+        If a later process has taken the node's id, add that error, too.
+        """
         return replace(facts, superseded=str(self.directory.failure or ""), has_lease=self.directory.has_lease)
 
     @property
@@ -94,7 +97,10 @@ class ReplicatedMembership(Membership):
         self.directory.announce(self._describe())
 
     def _describe(self) -> NodeInfo:
-        """Return the node's description, without the durable types while it has not reached their records."""
+        """Return the description that the node registers in the directory.
+
+        While the node cannot reach the saved records, its durable actor types are listed as not ready.
+        """
         node = self._node
         if not node._lacks_records:
             return node._listed_info

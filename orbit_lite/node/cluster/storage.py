@@ -99,7 +99,10 @@ class MemoryStorage(Storage):
             )
 
     def _check_alone(self) -> None:
-        """Raise ConfigurationError if the user expects the state on disk, or if other nodes have their own records."""
+        """Raise ConfigurationError if the state of durable actors must not be kept in this node's memory.
+
+        It must not if the user expects the state on disk, or if there are other members, each with separate records.
+        """
         if self._is_refused:
             raise ConfigurationError(NO_STORAGE)
         if len(self._directory.members()) > 1:

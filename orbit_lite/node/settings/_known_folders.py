@@ -52,7 +52,9 @@ class _Note:
         return not self.node_id
 
     def may_mean(self, config: NodeConfig, given: Path | None) -> bool:
-        """Return whether a start could mean this note's state, because it names no other cluster or folder.
+        """Return whether a node that starts with `config` may be meant to use the state that this note points to.
+
+        It may unless its settings name another cluster or another folder.
 
         Args:
             given: the relative `data_dir` that the user has chosen, if any.
@@ -69,9 +71,10 @@ class _Note:
 
 
 def check_folder(config: NodeConfig) -> None:
-    """Raise ConfigurationError if a node that has state elsewhere would found a cluster, or serve from memory.
+    """Raise ConfigurationError if a node would start empty although it has state elsewhere on this machine.
 
-    An absolute `data_dir` is always accepted. So is a relative one that is not the end of the remembered path.
+    A node starts empty if it founds a cluster, or serves from memory. An absolute `data_dir` is always accepted. A
+    relative `data_dir` is accepted unless the path of the node's earlier folder ends with it.
 
     Args:
         config: the settings after `with_raft`, and before `identified`.

@@ -67,7 +67,10 @@ def identified(config: NodeConfig) -> NodeConfig:
 
 
 def holds_state(folder: Path) -> bool:
-    """Return whether a folder has a log that may have been used. A first start makes it before it saves its name."""
+    """Return whether a folder has a Raft log that may have been used.
+
+    An unused log does not count, because a node's first start creates the log before it saves the node's name.
+    """
     log = raft_directory(folder)
     try:
         return exists(log) and ((report := describe(log)).last_index > 0 or report.hard_state.term > 0)

@@ -267,7 +267,7 @@ class NodeConfig(Config):
 
     @property
     def token(self) -> JoinToken | None:
-        """The token in `join`."""
+        """The first join token among the addresses in the setting `join`, or None if they have no token."""
         return next((token for contact in self.join if (token := getattr(contact, "token", None)) is not None), None)
 
     def advertised_url(self, *, port: int, hostname: str) -> str:

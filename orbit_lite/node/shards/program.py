@@ -98,7 +98,7 @@ def export(value: Any, what: str, near: str = _MAIN) -> Any:
 
 
 def _is_plain(value: Any, depth: int = 0) -> bool:
-    """Return whether the value and all its parts keep their types on the link."""
+    """Return whether the value, and everything in it, can be copied to another shard without changing its type."""
     kind = type(value)
     if kind in (dict, list, tuple, set, frozenset):
         parts = value.items() if kind is dict else value

@@ -221,5 +221,5 @@ class Proxy:
         self._watched.add(transaction)
 
     def watch_only(self, transactions: set[str]) -> None:
-        """Stop watching all other transactions."""
+        """Stop telling the shard when transactions end, except for the transactions in this set."""
         self._watched &= transactions

@@ -81,9 +81,10 @@ class RemoteDirectory:
         news.set()
 
     def trim(self, active: Collection[AddressableReference]) -> None:
-        """Drop the cached homes, and the grants of epoch 0 whose actors were inactive at two trims in a row.
+        """Free memory: drop the cached nodes of actors, and give up unused permissions to run actors under epoch 0.
 
-        Nothing else ever releases a grant of epoch 0.
+        A permission is unused if its actor was not in `active` at two calls in a row. Nothing else ever releases a
+        permission of epoch 0.
         """
         self._awaited.clear()
         self._homes.clear()
@@ -200,7 +201,7 @@ class RemoteRecords:
     def watch(self, transaction: str) -> None:
         """Ask shard 0 to report the end of a transaction.
 
-        If the commit overtakes this request, no report comes, and `Locks` finds the outcome by asking.
+        If the transaction commits before this request arrives, no report comes. `Locks` then asks for the outcome.
         """
         self._link.tell("watch", transaction)
 

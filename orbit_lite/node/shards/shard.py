@@ -183,7 +183,7 @@ class Shard:
             await self._server.start(sock=listener, ssl=self._protection.credentials)
 
     async def work(self) -> None:
-        """Report each second and enforce the lease, until cancelled."""
+        """Until cancelled, report to shard 0 each second, and stop this shard's actors when its lease expires."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._keep_reporting(), name="reports")
             tasks.create_task(self._enforce_lease(), name="lease")
@@ -210,7 +210,7 @@ class Shard:
             await asyncio.sleep(left if 0 < left < _POLL else _POLL)
 
     def report(self) -> None:
-        """Send shard 0 the present counts."""
+        """Send shard 0 this shard's metrics, and its current numbers of actors and calls."""
         samples = [*self._parts.samples(), Sample("orbit_loop_lag_seconds", self._lag)]
         if self._config.shard_carrier == "process":
             samples += process_samples()
@@ -226,7 +226,7 @@ class Shard:
         return ended
 
     async def finish(self, timeout: float) -> None:
-        """Send the last replies and the last report."""
+        """End a drain: let the last calls finish within `timeout` seconds, and send shard 0 the final metrics."""
         await self._hosting.drain_server(timeout)
         self.report()
 

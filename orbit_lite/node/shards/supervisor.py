@@ -63,7 +63,7 @@ _LONGEST_PARENT: Final = 64
 
 
 class Supervisor:
-    """Runs the shards from 1 on of a node. Call `extend` before its `part` starts.
+    """Runs all shards of a node except shard 0. Call `extend` before the node starts the supervisor's `part`.
 
     Args:
         count: the number of shards, including shard 0.
@@ -119,7 +119,7 @@ class Supervisor:
 
     @property
     def part(self) -> Part:
-        """The part that runs the shards. It starts before the node tells anybody of their ports."""
+        """The component of the node that runs the shards. It starts before the node publishes the shards' ports."""
         return Part("shards", start=self._start, drain=self._drain, close=self._close)
 
     # ------------------------------------------------------------ start and end
@@ -258,7 +258,10 @@ class Supervisor:
                 await slot.proxy.release_lost()
 
     async def _follow_issued(self) -> None:
-        """Poll the record of certificates, and send it to the shards: it calls no listener when it issues one."""
+        """Poll the cluster's record of certificates, and send it to the shards whenever it has changed.
+
+        Polling is needed because the record calls no listener when a certificate is issued.
+        """
         told = b""
         while True:
             await asyncio.sleep(_ISSUED_INTERVAL)
@@ -304,9 +307,9 @@ class Supervisor:
         self._tell("hold" if is_held else "let_in")
 
     def command(self, name: str, *arguments: object) -> Awaitable[list[Any]]:
-        """Call the `ActorSystem` method `name` in all other shards, after revoking the actors that they may not run.
+        """Call the `ActorSystem` method `name` in all other shards, and return the results of the shards that survive.
 
-        Return the results of the shards that do not die meanwhile.
+        First, each shard loses its permission for the actors that this node may no longer run.
         """
         self._check_grants()
         return self._ask(name, *arguments, timeout=None)  # a shard that hangs is ended
@@ -316,7 +319,10 @@ class Supervisor:
         return sum(await self._wind_down("quiesce", timeout))
 
     async def _wind_down(self, name: str, timeout: float, *arguments: object) -> list[Any]:
-        """Run a phase of the drain in all shards. End a blocked shard, which would keep the others from saving."""
+        """Run one phase of a drain, the method `name`, in all other shards, and return their answers.
+
+        A shard that does not answer in time is ended, because it would keep the other shards from saving their actors.
+        """
         self._is_draining = True
 
         async def one(index: int, link: Link) -> Any:

@@ -55,7 +55,7 @@ class ShardActors(ActorSystem):
         super()._note_forward(reference, method, node_id)
 
     async def quiesce(self, timeout: float) -> int:
-        """Refuse new calls, and wait at most `timeout` seconds for the others. Return how many have ended.
+        """Refuse new calls, and wait at most `timeout` seconds for the running calls. Return how many have ended.
 
         The actors stay active, because running methods of other shards may still call them.
         """

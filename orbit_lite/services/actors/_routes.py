@@ -33,7 +33,7 @@ _REFRESH_PAUSE = 0.25
 
 
 class Located(NodeResolver, Homes, Protocol):
-    """The part of a `Directory` that every shard has."""
+    """The subset of the `Directory` protocol that is available in every shard of a node."""
 
     @property
     def lease_ends(self) -> float: ...
@@ -105,7 +105,10 @@ class Routes:
         self._sharded = {}
 
     async def _look_for_strangers(self) -> None:
-        """Read the members when an unknown node has called, so that the retry of a new member succeeds."""
+        """Refresh the list of members whenever an unknown node has called.
+
+        The caller may be a new member, whose retry then succeeds.
+        """
         while await self._has_stranger.wait():
             self._has_stranger.clear()
             with suppress(OrbitError):  # the directory reports its own problems
@@ -185,7 +188,10 @@ class Routes:
     # ------------------------------------------------------------ addresses
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the endpoint of a shard, or its node's main port if its own is unreachable. Raises NodeNotFound."""
+        """Return the endpoint of a shard. Raises NodeNotFound.
+
+        If the shard's own port is unreachable, return the endpoint of its node's main port.
+        """
         node, index = split_shard(node_id)
         if self._own and node == self._node_id:
             if index >= len(self.sockets):

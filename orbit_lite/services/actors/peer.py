@@ -96,9 +96,10 @@ class ActorPeer:
             timeout = max(0.0, deadline - monotonic())
 
     def ask(self, call: bytes, timeout: float, metadata: Metadata | None = None) -> Awaitable[bytes]:
-        """Make one attempt of `invoke`. If it fails, the caller must pass the error to `must_resend`.
+        """Send an InvokeRequest once, and return an awaitable of the InvokeResponse.
 
-        A caller that has its own retry loop saves one coroutine this way.
+        If it fails, the caller must pass the error to `must_resend`. A caller that has its own retry loop uses this
+        instead of `invoke`, to save one coroutine.
         """
         if self._has_stream_only and self._stream.losses == self._losses:
             return self._invoke_by_stream(call, timeout)

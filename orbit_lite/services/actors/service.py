@@ -130,9 +130,9 @@ class ActorsService(lite.ActorsBase):
             raise for_caller(error)  # noqa: B904  # it is the same error
 
     def _source(self) -> NodeId | None:
-        """Return this node's id if the node drains and the caller is another of its shards, else None.
+        """Return the node id to record as a call's source, so that a drain does not refuse calls between shards.
 
-        A draining handler still serves calls whose source is its own node.
+        That is this node's id if the node drains and the caller is another of its shards. Otherwise it is None.
         """
         call = current_call() if self.is_draining else None
         return self.node_id if call is not None and call.peer.host is None else None
@@ -185,7 +185,10 @@ def _note_wait(method: str) -> None:
 
 
 def _check_spare(request: InvocationRequest, timeout: float | None) -> None:
-    """Raise ClusterError if a client's call claims to come from a workflow step, to exceed the node's time limits."""
+    """Raise ClusterError if a client's call claims the extra time that only calls from nodes may have.
+
+    A client could otherwise exceed the node's time limits by pretending that its call comes from a workflow step.
+    """
     if timeout and has_spare_time(request, timeout):
         check_node(current_call())
 

@@ -439,7 +439,10 @@ class _LargeStream(InvocationStream):
 
 
 def _message_type(channel: Channel | PooledChannel) -> type:
-    """Return `bytes`, which is faster, unless the channel may have listeners or a codec, which expect messages."""
+    """Return the type in which a stream on this channel exchanges its messages: `bytes` or `MessageProto`.
+
+    `bytes` is faster. But a channel that may have event listeners or its own codec needs message objects.
+    """
     is_plain = type(channel) is PooledChannel or (type(channel) is Channel and channel._events is None)
     return bytes if is_plain else MessageProto
 
@@ -469,7 +472,7 @@ def _convert(data: bytes) -> tuple[int, Content | ConversionError]:
 
 
 async def _end(stream: Any) -> OrbitError:
-    """End our side of a stream. Return the reason to use if the peer gives none."""
+    """Close this side of a gRPC stream. Return the error to report for its end if the peer reports no error."""
     try:
         await stream.end()
     except OrbitError as error:

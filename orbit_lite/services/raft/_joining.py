@@ -96,7 +96,10 @@ class Joining:
             await asyncio.sleep(_PAUSE.after(tries, random.random()))
 
     async def _await_own_entry(self) -> None:
-        """Wait until the log names this node. Until then, it looks like the log of a node that was removed."""
+        """Wait until the Raft configuration in this node's log lists the node as a member.
+
+        Until then, the log looks as if the node had been removed from the cluster.
+        """
         consensus = self.consensus
         while consensus.is_running and consensus.core.configuration.member(consensus.node_id) is None:
             consensus.waits = "it does not have the log yet"

@@ -94,7 +94,7 @@ class _ReportConverter(Converter[RaftReport, lite.GetRaftStatusResponse]):
 
 
 class AddNode(Protocol):
-    """`RaftConsensus.add_node`, or a function that checks the node first."""
+    """A function that adds a node to the Raft cluster: `RaftConsensus.add_node`, or one that checks the node first."""
 
     def __call__(self, node_id: NodeId, address: str, *, learner: bool) -> Coroutine[Any, Any, None]: ...
 

@@ -54,7 +54,7 @@ def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_
 
 
 class _Gate:
-    """Lets only members speak to the node, each in its own name.
+    """Admits Raft requests only from members of the cluster, and only if they name their true sender.
 
     `guard` checks the metadata before a request is decoded; `ask` and `check` also check the sender in the request.
     """
@@ -76,7 +76,7 @@ class _Gate:
         return await self.node.handle(request, transfer=transfer)
 
     def guard(self, call: CallContext) -> None:
-        """Refuse the call unless a member made it, or it only asks who answers. Raises ClusterMismatch, WipedNode."""
+        """Refuse a non-member's call, unless it only asks for this node's id. Raises ClusterMismatch, WipedNode."""
         if not self._require_identity or call.method == IDENTIFY:
             return
         try:
@@ -113,7 +113,7 @@ class _Gate:
         return sender
 
     def noted(self, call: CallContext) -> tuple[NodeId, str]:
-        """Return the node id and store name of a stream's caller, without waiting.
+        """Check the caller of a stream without waiting, and return its node id and the name of its Raft store.
 
         Raises OrbitError if `check` would refuse the caller, or would first have to save the name of its store.
         """
@@ -125,7 +125,10 @@ class _Gate:
         return sender, store
 
     def _introduced(self, call: CallContext) -> tuple[NodeId, str]:
-        """Return the caller's node and store if its introduction is valid. The same introduction is checked once."""
+        """Verify the identity in a call's metadata, and return the caller's node id and the name of its Raft store.
+
+        Raises ClusterMismatch or WipedNode if the identity is refused. The result for valid metadata is cached.
+        """
         node, words = self.node, call.metadata.items()
         known = node.store.peers()
         basis = node.node_id, node.cluster_id, node.founding, known

@@ -35,7 +35,10 @@ class Ids:
         return f"{self._id[:64]}~{sha256(ascii((self._id, scope)).encode()).hexdigest()[:32]}"
 
     async def committed(self, transactions: Transactions) -> str | None:
-        """Return the id under which a client's transaction is known to have committed. Raises OrbitError."""
+        """Return the id under which a client's transaction has committed, or None if no commit is known.
+
+        Raises OrbitError.
+        """
         for id in (self.own, self.saved[0]) if self.own else ():
             if await transactions.recall(id):
                 return id

@@ -35,7 +35,10 @@ class RemoteTraceback(BaseException):
 
 
 def add_traceback(error: OrbitError, call_id: str) -> None:
-    """Put a traceback into the metadata of an error for another node, if a step has caused the call."""
+    """Put a failed method's traceback into the metadata of its error, if a workflow step has caused the call.
+
+    The error must be meant for another node.
+    """
     if not (HAS_GZIP and isinstance(error, InvocationFailed)) or error.__cause__ is None or not origin_of(call_id):
         return
     packed = zlib.compress(traceback_text(error.__cause__, _MAX_TEXT).encode())

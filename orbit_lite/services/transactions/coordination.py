@@ -64,7 +64,7 @@ class _Client:
         self.may_leave: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
     def check(self, number: int) -> None:
-        """Raise OrbitError if no attempt of this number can begin."""
+        """Raise OrbitError if the client may not begin a transaction attempt with this number."""
         if number in self.runs:
             raise ConversionError("number", f"attempt {number} goes on already")
         if number in self._undone:
@@ -73,13 +73,13 @@ class _Client:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
 
     def forbid(self, number: int) -> None:
-        """Refuse a later beginning of this attempt: the client's request to end it has arrived first."""
+        """Remember to refuse this transaction attempt: the client's request to end it has overtaken its beginning."""
         self._undone[number] = None
         if len(self._undone) > _MOST_RUNS:
             del self._undone[next(iter(self._undone))]
 
     def keep(self, number: int, timeout: float | None) -> None:
-        """Delay the expiry of an attempt until a while after a call with this timeout would end."""
+        """Postpone the idle timeout of a transaction attempt, so that it outlasts a call with this `timeout`."""
         end = asyncio.get_running_loop().time() + min(timeout or 0.0, ANSWERS_KEPT) + _SILENCE
         self._ends[number] = max(end, self._ends.get(number, 0.0))
 
@@ -180,7 +180,10 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         return client
 
     async def begin(self, begin_request: lite.BeginRequest) -> lite.TransactionOutcome:
-        """Begin an attempt of a transaction that its caller has named, or return the outcome if it has committed."""
+        """Begin an attempt of a transaction whose id the caller has chosen.
+
+        If a transaction with that id has committed already, return its outcome instead.
+        """
         state, number, since = fields(begin_request), begin_request.number, begin_request.since
         if (client := self._clients.get(uint64(state, "client"))) is None:
             raise ClusterError("the node has lost the client meanwhile", retryable=True)

@@ -115,9 +115,9 @@ class TransactionPeerService(lite.TransactionPeerBase):
 
 
 def _check_reader(call: lite.TransactedCall, answers: Sequence[object]) -> None:
-    """Abort a transaction, without a retry, if the calling node's release would drop a part of its changes.
+    """Abort a transaction, without a retry, if the calling node runs a release that would lose some of its changes.
 
-    Such a release does not know changes of collections and indexes.
+    Such an older release does not know changes of collections and indexes.
     """
     for held in () if call.reads_rows else answers:
         if isinstance(held, Held) and (change := held.change) is not None and (change.spaces or change.index_keys):

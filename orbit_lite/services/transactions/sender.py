@@ -250,7 +250,7 @@ class GrpcTransactionMessageSender:
 
 
 async def _in_time(answer: Awaitable[T], asked: object) -> T:
-    """Return the resolver's answer. It may wait for silent nodes, so we enforce our time limit here."""
+    """Await a node resolver's answer until the current deadline. The resolver itself may wait long for silent nodes."""
     deadline = current_deadline()
     try:
         async with asyncio.timeout(None if deadline is None else deadline.remaining()):
@@ -262,7 +262,10 @@ async def _in_time(answer: Awaitable[T], asked: object) -> T:
 
 
 async def _served(answer: Awaitable[T]) -> T:
-    """Return a node's answer. If the node lacks the service, say so: tonic's UNIMPLEMENTED has no text."""
+    """Await a node's answer, and add an explanation to the error if the node lacks the transaction service.
+
+    Servers that use tonic, Rust's gRPC library, send UNIMPLEMENTED without any text.
+    """
     try:
         return await answer
     except Unimplemented as error:
@@ -275,7 +278,7 @@ async def _served(answer: Awaitable[T]) -> T:
 
 
 def _remaining_ms() -> int:
-    """Return the time that is left for this attempt, for the message's own limit; 0 means that there is no limit."""
+    """Return the milliseconds until the current deadline, to send as the message's timeout; 0 if there is none."""
     deadline = current_deadline()
     return 0 if deadline is None else max(1, round(deadline.remaining() * 1000))
 

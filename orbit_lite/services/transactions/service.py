@@ -266,7 +266,7 @@ def _identity(message: TransactionMessage, target: AddressableReference, sender:
 
 
 def _limit(timeout_ms: int) -> Deadline | None:
-    """Return the message's own time limit; the call's limit applies already."""
+    """Return the deadline for a message's `timeout_ms`, or None for 0. The gRPC call's deadline applies besides."""
     if timeout_ms < 0:
         raise InvalidArgument(f"timeout_ms: {timeout_ms} is negative")
     return Deadline.after(timeout_ms / 1000) if timeout_ms else None
