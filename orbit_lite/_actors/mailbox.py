@@ -166,7 +166,10 @@ class Mailbox:
         return False
 
     def _is_new_work(self, call: ActorCall) -> bool:
-        """Return whether a call is subject to the capacity. Calls of, or about, steps and scheduled calls are not."""
+        """Return whether a call counts against the mailbox's capacity.
+
+        It does not if a step or a scheduled call has made it, or if it only drives, awaits or stops such work.
+        """
         if call.is_accepted or self._system_methods.serves_accepted_work(call.method):
             return False
         return not is_from_accepted_work(call.identify())

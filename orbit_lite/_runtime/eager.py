@@ -47,7 +47,10 @@ if sys.version_info >= (3, 12):
 elif AVOIDS_FINALIZERS:
 
     class _Scheduled(Exception):
-        """Aborts `Task.__init__` before it registers the task. It holds the task's first step and its context."""
+        """An exception that aborts `Task.__init__` before it registers the task.
+
+        It holds the task's first step and its context.
+        """
 
     class _NoLoop:
         """A fake event loop for `Task.__init__`, which raises `_Scheduled` when the task schedules its first step."""

@@ -1,8 +1,8 @@
 """PyPy's garbage collector and finalizers: objects that avoid them, and waits that depend on them.
 
 An object with `__del__`, or a weak reference with a callback, survives until a major collection, and so does all that
-it refers to. The collector then orders these objects in one step, whose length no setting limits. With one for each
-call, a server loses half of its rate and pauses for over 100 ms.
+it refers to. The collector then orders these objects in one step, whose length no setting limits. With one such object
+for each call, a server loses half of its rate and pauses for over 100 ms.
 """
 
 from __future__ import annotations

@@ -157,7 +157,7 @@ def when_left_to_parent(loop: asyncio.AbstractEventLoop, owner: _Owner, leave: C
     """Call `leave(owner)` in each forked child that will not run the loop.
 
     A child cannot run a loop that was running, and a child of multiprocessing never returns to it. But after a plain
-    `os.fork` beside a resting loop, the child may be the process that goes on, as a daemon does.
+    `os.fork` while the loop is not running, the child may be the process that goes on, as a daemon does.
     """
 
     def in_child(owner: _Owner) -> None:

@@ -5,8 +5,8 @@ The law: on such a loop, each step of a task is a callback of its own. No task r
 A nested run goes on while the callback around it is suspended. asyncio cannot enter that callback again, so its socket
 is not read. The tasks that the callback has yet to wake do not run either. A nested run that needs one of them hangs.
 
-`wakeup` and `eager` are the only modules that run tasks inside callbacks, and both ask `may_nest` each time. So must
-any code that takes a function without `await` for one that lets nothing else run.
+`wakeup` and `eager` are the only modules that run tasks inside callbacks, and both ask `may_nest` each time. Any code
+that assumes that nothing else runs during a function without `await` must ask `may_nest`, too.
 
 A loop of an unknown class is treated in the same way. It may set up each step of a task, as trio-asyncio's loop does.
 """

@@ -3,8 +3,8 @@
 Their time limits are extended by the time that their calls wait for actors, threads, homes or commits, on any node.
 
 Only the actor's node knows whether a call waits or runs. So long calls are checked now and then, and quick calls cost
-no message. A deadline that is sent cannot move, so such a call travels with `SPARE` seconds more. Its sender keeps the
-true limit, and its receiver watches it in turn, with the calls that it makes.
+no message. A deadline that is sent cannot move, so such a call travels with `SPARE` seconds more. The sending node
+enforces the true limit. The receiving node watches the call too, with the calls that its method makes.
 """
 
 from __future__ import annotations
@@ -128,7 +128,10 @@ class Waits:
         self.has_failed_request = False
 
     def watch(self, call: ActorCall, now: float, seconds: float, detector: Detector) -> None:
-        """Start to watch a new call. `now` is the event loop's time, and `seconds` is the call's time limit."""
+        """Start to watch a call, so that its time limit is extended while it waits in a queue.
+
+        `now` is the event loop's time, and `seconds` is the call's time limit.
+        """
         if not self.is_closed:
             self.calls[call] = None
             call.late_at = now + _USUAL_CALL
@@ -196,7 +199,8 @@ class Waits:
     def _extend(self, waiting: list[ActorCall], seconds: float, *, is_counted: bool = False) -> None:
         """Add `seconds` to the time limits of the waiting calls, and of the calls that wait for them.
 
-        Also extend the attempt's own limits, unless `is_counted` says that they were extended for this period already.
+        Also extend the limits of the step or scheduled call itself, unless `is_counted` says that they were extended
+        for this period already.
         """
         if not waiting:
             return

@@ -121,7 +121,7 @@ class InFlight:
         del self._away[call]
 
     def take_back(self, call: ActorCall) -> None:
-        """Track a call again, because another node did not run it or because its deadline has changed."""
+        """Enforce a call's deadline on this node again, because another node did not run it or the deadline changed."""
         self._away.pop(call, None)
         call.away = None
         self._calls[call] = None

@@ -461,7 +461,10 @@ class Lifecycle:
     # ------------------------------------------------------------ observers
 
     async def active_turns(self) -> Turns:
-        """Activate a durable actor, and return its `Turns` without queueing in its mailbox. Raises OrbitError."""
+        """Activate a durable actor without queueing in its mailbox, and return the `Turns` that coordinate its changes.
+
+        Raises OrbitError.
+        """
         if self._mailbox.state is MailboxState.NEW:
             self.open(None)
         if self._mailbox.state is MailboxState.ACTIVATING and self._activation is not None:

@@ -190,7 +190,7 @@ class Locator:
                 raise ownership.refusal(reference)
 
     def _outwaits(self, call: ActorCall, error: OrbitError) -> bool:
-        """Return whether to ask for the actor's home again after the directory has failed.
+        """Return whether a call should ask again where its actor runs, after the directory of actors has failed.
 
         Only the calls of steps and scheduled calls do that, and only while this node has its lease.
         """

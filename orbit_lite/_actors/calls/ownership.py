@@ -81,7 +81,10 @@ class Ownership:
         return tuple(self._used_up)
 
     async def release(self, reference: AddressableReference) -> None:
-        """Release the home of an actor after `give_up`. Raises OrbitError if that may not have taken effect."""
+        """Tell the cluster that this node no longer hosts an actor. Call it after `give_up`.
+
+        Raises OrbitError if the release may not have taken effect.
+        """
         if (epoch := self._used_up.get(reference)) is not None:
             await self.homes.release(reference, epoch)  # idempotent
             if self._used_up.get(reference) == epoch:

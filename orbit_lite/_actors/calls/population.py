@@ -118,7 +118,7 @@ class Population:
     # ------------------------------------------------------------ ending actors
 
     def forget(self, cell: Cell) -> None:
-        """Forget a cell that has closed, and release its home."""
+        """Forget an actor's cell that has closed, and give up this node's ownership of the actor."""
         del self.cells[cell.reference]
         actor_caches.note_deactivation(len(self.cells))
         self.by_type[cell.reference.addressable_type] -= 1

@@ -108,7 +108,10 @@ class Probation:
     # ------------------------------------------------------------ evidence
 
     def load(self) -> None:
-        """Read the file that earlier incarnations have left. The calls that ran when the last one ended are guilty."""
+        """Read the crash history that this node's earlier processes have left in a file.
+
+        The calls that were running when the last process ended count as guilty of its crash.
+        """
         if self._path is not None:
             with suppress(OSError, ValueError, TypeError):  # without the file, nobody can tell
                 self.inherit(*json.loads(self._path.read_bytes().partition(b"\n")[0]))
@@ -140,7 +143,7 @@ class Probation:
                 file.write(line.encode())
 
     def verdict(self, incarnation: str, record_id: str) -> bool | None:
-        """Return whether the attempt with this record has crashed an incarnation of this node, or cost it its lease.
+        """Return whether a call's attempt has crashed an incarnation (process) of this node, or cost it its lease.
 
         Return None if the incarnation is unknown here.
         """
@@ -176,7 +179,7 @@ class Probation:
         return bool(call.id)
 
     async def admit(self, call: ActorCall, *, is_busy: bool = False) -> None:
-        """Put a call on probation by saving its attempt record; `end` must follow.
+        """Start to watch a call that may have crashed a node, and save a record of this attempt; `end` must follow.
 
         Raises:
             InvocationFailed: the call must not run, because an earlier attempt may have harmed a node.
@@ -240,7 +243,10 @@ class Probation:
     async def _objection(
         self, call: ActorCall, last: dict[str, str], record_id: str, incarnations: dict[str, bool]
     ) -> str:
-        """Return why the call must not run after an attempt whose record is still open, or "" if it may run."""
+        """Return why a call must not run again, or "" if it may run.
+
+        The call's last attempt has recorded its start, but no harmless end, so it may have crashed its node.
+        """
         if await self._is_answered(call):
             return ""
         node, loop = NodeId.parse(last["node"]), asyncio.get_running_loop()
@@ -294,7 +300,7 @@ class Probation:
                 resume, value = work.throw, error
 
     def end(self, call: ActorCall) -> None:
-        """Note the end of any call. If it was on probation and did no harm, save a record that says so."""
+        """Note that a call has ended. If it was suspected of crashing nodes and did no harm, save a record of that."""
         if call in self._admitted:
             self._note(call, is_running=False)
             self._blamed.discard(call)

@@ -130,7 +130,7 @@ class Access:
         self._rows.write(self._space, change, values, dropped)
 
     def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
-        """Record keys for the running task's open loops over this dict, so that they can detect a newly added key.
+        """Tell the running task's unfinished loops over this dict which keys it uses, so they can detect added keys.
 
         Args:
             usage: the turn's record of open loops, if any.
@@ -152,7 +152,7 @@ class Access:
                 self.write(SpaceChange(is_cleared=True))
 
     def expect_await(self, text: str) -> Callable[[], object]:
-        """Make the running turn fail at its end unless the returned function is called, to catch a missing `await`.
+        """Catch a missing `await`: make the actor's turn fail at its end unless the returned function is called.
 
         Args:
             text: the expression that must be awaited, for the error message.

@@ -64,7 +64,7 @@ class Filler:
         self._is_wanted.set()
 
     async def run(self) -> None:
-        """Fill the indexes whenever actors lack them, until cancelled."""
+        """Add saved actors to the indexes that lack them, whenever there are such actors, until cancelled."""
         pause, now = _FIRST_PAUSE, asyncio.get_running_loop().time
         checked = now()
         while True:

@@ -215,7 +215,7 @@ class Subscription(Generic[_Item]):
         return cast("_Item", value if self._topic.method else (update.cursor or None, value))
 
     def _take_begin(self, reader: _Reader) -> bool:
-        """Consume the next update if it is BEGIN, which only carries the first cursor. Return whether it was."""
+        """Consume the next update if it is BEGIN, which only carries the first cursor. Return whether it was BEGIN."""
         if is_begin := reader.updates[0].kind is Kind.BEGIN:
             self.cursor = reader.updates.popleft().cursor or None
         return is_begin

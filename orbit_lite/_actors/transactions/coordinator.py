@@ -99,7 +99,10 @@ class Coordinator:
 
     @property
     def is_running(self) -> bool:
-        """Whether the attempt runs without a flaw, so that it may make calls and its result or exception is valid."""
+        """Whether the transaction's attempt runs and can still commit.
+
+        Only then may it make calls, and only then is its function's result or exception valid.
+        """
         return self.state is State.RUNNING and not self.flaw
 
     @property
@@ -196,7 +199,10 @@ class Coordinator:
     # ------------------------------------------------------------ the end
 
     def wound(self) -> bool:
-        """Abort the attempt for an older transaction. Return whether its actors' nodes must be told to roll back."""
+        """Abort the transaction's attempt in favour of an older transaction.
+
+        Return whether the nodes of its actors must be told to roll back.
+        """
         if self.state is not State.RUNNING:
             return False
         self._advance(Signal.WOUND)

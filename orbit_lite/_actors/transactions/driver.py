@@ -215,7 +215,10 @@ class Transactions:
         return without_stamp(outcome)
 
     async def settle(self, transaction: str) -> Outcome:
-        """Return how a transaction ended, and abort its open attempts. Unlike after `outcome`, a retry may commit."""
+        """Return how a transaction ended, and abort its attempts that still run.
+
+        A later retry of the transaction may still commit, which `outcome` would prevent.
+        """
         return await self.recall(transaction) or await self.records.settle(transaction)
 
     def find(self, attempt: TransactionContext) -> LocalRun:
@@ -231,7 +234,10 @@ class Transactions:
             run.reached[node_id] = None
 
     def forget(self, attempt: TransactionContext, *, is_aborted: bool) -> None:
-        """Forget an ended attempt. Remember an abort for a while, for nodes that missed it and ask."""
+        """Forget a transaction's attempt that has ended.
+
+        If it was aborted, remember that for a while, for nodes that have missed the abort and ask.
+        """
         self._runs.pop(attempt, None)
         if is_aborted:
             self._aborted[attempt] = None
@@ -283,7 +289,7 @@ class Transactions:
         return self._others
 
     async def ask(self, attempt: TransactionContext, wound: bool) -> State | None:
-        """Return an attempt's state from its coordinator on any node, or None if that does not know the attempt.
+        """Return an attempt's state from its coordinator on any node, or None if the coordinator does not know it.
 
         With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
         """
@@ -622,7 +628,7 @@ class LocalRun:
                 self._transactions.report(home, self.attempt, self._coordinator.changes_at(home))
 
     async def _end_reading(self, result: str) -> Outcome:
-        """End an attempt that has changed nothing. Its reads are consistent if all locks lasted until now."""
+        """End a transaction's attempt that has only read. Its reads are consistent if its locks lasted until now."""
         self._transactions.forget(self.attempt, is_aborted=True)
         is_whole = await self._transactions.roll_back(self._coordinator.homes, self.attempt)
         self._coordinator.decide(is_committed=is_whole)

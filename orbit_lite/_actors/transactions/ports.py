@@ -47,14 +47,17 @@ class OtherCoordinators(Protocol):
         ...
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """Return an attempt's state from its coordinator, or None if that does not know it. Raises OrbitError.
+        """Ask a transaction's coordinator for an attempt's state; None if it does not know it. Raises OrbitError.
 
         With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
         """
         ...
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        """Release the attempt's locks on a node. Return whether it held them throughout. Raises OrbitError."""
+        """Release the locks of a transaction's attempt on a node. Return False if the node had already lost them.
+
+        Raises OrbitError.
+        """
         ...
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:

@@ -41,7 +41,7 @@ IN_STORE: Final = _InStore.IN_STORE
 
 
 class _Layer:
-    """Consecutive changes to one space of rows, merged into a single change.
+    """Consecutive changes to one space (a named group of an actor's rows), merged into a single change.
 
     Attributes:
         size: the total bytes of its keys and values.
@@ -88,7 +88,7 @@ class _Layer:
 
 
 class View:
-    """A read-only view of the buffered changes to one space of rows. It is valid until the buffer changes.
+    """A read-only view of the buffered changes to one space (named group of rows), valid until the buffer changes.
 
     Attributes:
         floor: all rows with a smaller key are deleted.
@@ -130,7 +130,10 @@ class View:
 
 
 class Gaps:
-    """The key ranges in which scans of a space have found only deleted rows. Later scans skip these ranges."""
+    """The key ranges in which scans of a collection's rows have found only deleted rows.
+
+    Later scans skip these ranges.
+    """
 
     __slots__ = ("_bounds",)
 
@@ -150,7 +153,9 @@ class Gaps:
 
 @dataclass(slots=True)
 class Tally:
-    """Counts the rows of a space, given a stored count and the buffered writes. The space must have no floor.
+    """Counts the rows of a space (a named group of rows), from the stored count and the buffered writes.
+
+    The space must have no floor, which is a key below which all rows are deleted.
 
     A write does not say whether its row existed before, so the store must be asked about each written key.
 
@@ -228,16 +233,19 @@ class WriteBuffer:
     # ------------------------------------------------------------ reading
 
     def names(self) -> list[str]:
-        """Return the names of the spaces that have a header. Only those can have rows."""
+        """Return the names of the actor's row spaces (named groups of rows) that have a header. No others have rows."""
         return [name for name in self._headers | self._pending if self.header(name)]
 
     def header(self, space: str, *, with_pending: bool = True) -> bytes:
-        """Return the header of a space of rows. It is empty if the space has no header, and so no rows."""
+        """Return the header (metadata) of a space, a named group of rows. It is empty if the space has none.
+
+        A space without a header has no rows.
+        """
         layer = self._pending.get(space) if with_pending else None
         return self._headers.get(space, b"") if layer is None or layer.header is None else layer.header
 
     def view(self, space: str, *, with_pending: bool = True) -> View:
-        """Return the buffered changes to a space, which a page read from the store may lack."""
+        """Return the buffered changes to a space (a named group of rows). A page from the store may lack them."""
         if not self.header(space, with_pending=with_pending):
             return _EMPTY
         if space not in self._merged:
@@ -285,7 +293,10 @@ class WriteBuffer:
         return rows_problem(count * share, size * share)
 
     def write(self, space: str, change: SpaceChange) -> None:
-        """Add a change to the pending changes. It must have no rows below the floor of its space."""
+        """Add a change of the rows in a space (a named group of rows) to the uncommitted changes.
+
+        The change must have no rows below the space's floor, the key below which all rows are deleted.
+        """
         if (layer := self._pending.get(space)) is None:
             layer = self._pending[space] = _Layer()
         layer.apply(change)

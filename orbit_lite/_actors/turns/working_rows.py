@@ -116,7 +116,10 @@ class WorkingRows:
     # ------------------------------------------------------------ turns
 
     def begin(self) -> None:
-        """Note that a turn begins. From now on, a change to a value of an earlier turn is blamed on this turn."""
+        """Note that a turn (a run of a method) begins.
+
+        From now on, a change to a row value that an earlier turn has read or written is blamed on this turn.
+        """
         with self.buffer.lock:
             self.unawaited.clear()
             self._retire(None)  # the values of background tasks
