@@ -138,10 +138,10 @@ async def rebalance_all(
 
 
 async def keep_majority(node: Remote, *, removed: NodeId | None = None) -> None:
-    """Raise ChangeRefused if the cluster needs a voter for its majority: the voter `removed`, or else `node` itself.
+    """Raise ChangeRefused if the cluster would lose its majority without the voter that is about to leave.
 
-    The leader makes the same check for a removal. Checking before the request also protects the nodes of earlier
-    releases, and takes drained voters into account.
+    That voter is `removed`, or `node` itself if `removed` is None. The leader makes the same check for a removal.
+    Checking before the request also protects the nodes of earlier releases, and takes drained voters into account.
     """
     try:
         report = await ask(node, lambda its: its.raft.status())

@@ -57,7 +57,7 @@ _SEGMENT_BYTES: Final = 16 << 20
 
 
 class NotKept(Exception):
-    """The archive cannot restore the requested moment. The message, if any, names the damage or gap that is why."""
+    """The archive cannot restore the requested moment. The message, if any, names the damage or gap to blame."""
 
 
 class Base(NamedTuple):
@@ -393,7 +393,10 @@ def _checksum(data: bytes, key: bytes = b"") -> bytes:
 
 
 def _seek_magic(file: BinaryIO, start: int) -> int:
-    """Go to the next place where a batch may begin, or to the end. Return that position."""
+    """Move the file's position to the next magic number, where a batch may begin, or else to the end of the file.
+
+    Return that position.
+    """
     file.seek(start)
     found = file.read().find(_MAGIC)
     return file.tell() if found < 0 else file.seek(start + found)

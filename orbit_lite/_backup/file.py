@@ -504,7 +504,7 @@ class Backup:
         create_store(folder, stored, self.snapshot(), prepare=copy_states, store_id=store_id)
 
     def _hand_out(self, takers: Mapping[str, Taker]) -> Iterator[bytes]:
-        """Give each large machine's state to its function in `takers`, and yield the bytes of the other states."""
+        """Pass each large state machine's state to its function in `takers`, and yield the other states' bytes."""
         for name, index in self.report.machines.items():
             if name in takers:
                 takers[name](index, self._next_state())

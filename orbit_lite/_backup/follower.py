@@ -160,7 +160,10 @@ class Follower:
         return was_known
 
     def _now(self) -> int:
-        """Return the median of the members' clocks, so that one wrong clock does no harm. Ours breaks a tie."""
+        """Return the median of the members' clocks in Unix milliseconds, so that one wrong clock does no harm.
+
+        With an even number of members, this machine's clock breaks the tie.
+        """
         offsets = [self._offsets.get(url, 0) for url in self._members]
         return unix_ms() + statistics.median_low(offsets if len(offsets) % 2 else [*offsets, 0])
 
@@ -187,7 +190,10 @@ class Follower:
         self._polled.remove(url)
 
     def _note_failure(self, url: str, error: OrbitError) -> None:
-        """Record a member's failed poll, and report each new kind of failure. Raise a refusal if all members fail."""
+        """Record a member's failed poll, and report each new kind of failure.
+
+        If all members are failing, and this member has refused the backup, raise its error.
+        """
         before, self._errors[url], self._oldest[url] = self._errors.get(url), error, math.inf
         if before is None or _is_refusal(before) != _is_refusal(error):
             self.tell(f"{url}: {error}", True)
@@ -250,7 +256,10 @@ class Follower:
             self._warn(f"clock {url}", f"the clock of {url} differs from this machine's by {offset_ms / 1000:+.0f} s")
 
     def _look_for(self, index: int, url: str) -> None:
-        """Handle a member that no longer has the next entry: try the others, and accept a gap once none has it."""
+        """Handle a member that no longer has the next log entry: try the other members.
+
+        If no member has the entry, accept a gap in the backup.
+        """
         if self._source == url:
             self._source = ""
         if not self._is_cut and all(self._oldest.get(member, 0) > index for member in self._members):
@@ -276,7 +285,10 @@ class Follower:
                 self.tell("up to date", False)
 
     async def _note_members(self, url: str, response: lite.ReadLogResponse) -> None:
-        """Update the members to poll. Prefer the URL at which a member has sent entries to the cluster's address."""
+        """Update the URLs of the members to poll, from a member's response.
+
+        If a member has sent entries at some URL, that URL is preferred over the address that the cluster lists for it.
+        """
         self._urls = {node: known for node, known in self._urls.items() if self._oldest[known] < math.inf}
         self._urls[response.node_id] = url
         members = {self._urls.get(node, address) for node, address in response.members.items()}

@@ -125,8 +125,8 @@ def _authenticate(document: dict[str, object], secret: bytes) -> str:
 def with_keys(origin: Origin, keys: Keys) -> Origin:
     """Return a restored cluster's `Origin`, with its trusted CAs adjusted to the supplied keys.
 
-    The result has the CAs that both the origin and the keys trust. If the keys are from a later rotation, it has their
-    CAs.
+    The result has the CAs that both the origin and the keys trust. If the keys come from a later rotation of the CA,
+    the result has the CAs of the keys instead.
 
     Raises:
         ConfigurationError: The cluster has stopped trusting the keys, which may have been stolen.
@@ -172,10 +172,11 @@ class KeySources:
     warn: Callable[[str], None]
 
     def find(self, backup: Backup, newer: Backup | None = None) -> tuple[Keys | None, list[SecurityRecord]]:
-        """Return the keys for a backup, and the named source's records of the cluster's certificates.
+        """Find the cluster's keys for restoring a backup.
 
-        The keys come from the first of these that has any: the named source, the `newer` backup, the backup itself, or
-        the file beside the folder of a continuous backup.
+        Return the keys or None, and the records of the cluster's certificates in `named`, the source that the operator
+        has given. The keys come from the first of these that has any: `named`, the `newer` backup, the backup itself,
+        or the file beside the folder of a continuous backup.
         """
         sources: list[Callable[[], Keys | None]] = []
         later: list[SecurityRecord] = []

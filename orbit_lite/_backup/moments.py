@@ -32,9 +32,10 @@ class Moment:
     warnings: Sequence[str] = ()
 
     def newest(self) -> tuple[Backup | None, list[SecurityRecord]]:
-        """Return the archive's newest intact full backup, and the records of certificates at that point and at the end.
+        """Return the newest intact full backup in the archive, and two records of the cluster's certificates.
 
-        For a plain backup file, return None and an empty list.
+        The first record is as of that backup, and the second as of the archive's last log entry. For a plain backup
+        file, return None and an empty list.
         """
         if self.archive is None:
             return None, []

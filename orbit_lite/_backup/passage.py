@@ -137,7 +137,7 @@ def read_pipe(pipe: IO[bytes], spool: Path, divert: Diverter, progress: Progress
 
 
 def _read_log(name: object, source: IO[bytes]) -> tuple[BackupReport, Past]:
-    """Read a backup's header, snapshot and entries, and stop before the states of the large machines."""
+    """Read a backup's header, snapshot and entries, and stop before the states of the large state machines."""
     header = read_header(name, source)
     entries: list[LogEntry] = []
     snapshot = pieces_of(source, header.snapshot.size if header.snapshot else 0)

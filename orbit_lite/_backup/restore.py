@@ -181,7 +181,10 @@ def restore(
 
 
 def _was_killed(data_dir: Path, keys: Keys) -> bool:
-    """Return whether the folder's keys are left from a killed restore: the same keys, which no node has used."""
+    """Return whether the keys in a data folder are left from a restore that was killed.
+
+    They are if they equal `keys`, and no node has used them.
+    """
     return not (data_dir / CLUSTER_FILE).exists() and Authority.read(data_dir / AUTHORITY_FILE) == keys.authority
 
 
@@ -300,7 +303,10 @@ def check_keys(past: Past, keys: Keys) -> None:
 
 
 def _with_authorities(origin: Origin, records: Sequence[SecurityRecord]) -> Origin:
-    """Return the origin with the CAs from the most recent of these records: the one that has seen most rotations."""
+    """Return `origin` with the trusted CAs from the most recent of these records of a cluster's certificates.
+
+    The most recent record is the record that has seen the most rotations of the CA.
+    """
     known = {digest for one in records for digest in (*one.authorities, *(it.authority for it in one.issued.values()))}
 
     def age(record: SecurityRecord) -> tuple[int, int, int]:

@@ -53,12 +53,18 @@ class CheckedArchive(NamedTuple):
 
 
 def verify_file(file: Path, sources: KeySources, progress: Progress) -> Checked:
-    """Check a backup file. Keys under a passphrase are checked only if that is given. Raises OrbitError."""
+    """Check a backup file. Raises OrbitError.
+
+    Keys that a passphrase protects are checked only if the passphrase is given.
+    """
     return _verify(Backup(file, progress), sources)
 
 
 def verify_pipe(pipe: IO[bytes], spool: Path, sources: KeySources, progress: Progress) -> Checked:
-    """Check a backup from a pipe, as `verify_file` does. All but the large machines' states is copied to `spool`."""
+    """Check a backup from a pipe, as `verify_file` does.
+
+    The backup is copied to the file `spool`, without the states of its large state machines.
+    """
 
     def drop(report: BackupReport, past: Past, name: str, pieces: Iterator[bytes]) -> bool:
         for _ in pieces:

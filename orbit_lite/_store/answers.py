@@ -55,7 +55,9 @@ def failure_in(answer: str) -> Failure | None:
 
 
 def without_holder(text: str, may_query: Callable[[str], bool] = lambda _: False) -> str:
-    """Remove from an error message the name of the actor that has a unique value, and all that follows it.
+    """Hide from an error message which actor already has a unique value.
+
+    The actor's name, and all that follows it, becomes "another actor".
 
     Args:
         may_query: Returns whether the message's reader may query an actor type. Names of such actors stay.

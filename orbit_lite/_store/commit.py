@@ -70,7 +70,7 @@ class Commit:
 
     @property
     def novelty(self) -> str:
-        """A description, for error messages, of what this commit needs that version 1 of entries lacks."""
+        """The feature of this commit that needs a newer format of log entries than version 1, for error messages."""
         if self.version >= 3:
             return "an event, a run, or a change of a collection or an index"
         if self.set.nested:
@@ -126,8 +126,8 @@ class Commit:
     def _may_share_fate(self, later: Commit) -> bool:
         """Return whether two changes may be merged without the risk that the later change makes both fail.
 
-        Neither may be a fill, which only adds index keys. And whatever the store could refuse in the later change, it
-        must already check in this one.
+        Neither change may merely add index keys. And the later change must not add any reason for which the store could
+        refuse the commit.
         """
         earlier, change = self.changes[0], later.changes[0]
         return (
@@ -173,7 +173,7 @@ class Commit:
         return self.data
 
     def _shorten(self, room: int) -> bool:
-        """Replace the commit's long answers by placeholders, to save room. Return whether it has any answers."""
+        """Replace the long results of calls in this commit by placeholders. Return whether it has any results."""
         if self.is_single and (size := len(self.changes[0].state or b"")) > room:
             raise SerializationError(f"the state has {size:,} bytes, and max_entry_bytes allows at most {room:,}")
         answered = [(at, change) for at, change in enumerate(self.changes) if change.answers or change.repeated]
@@ -192,7 +192,7 @@ def _check(change: Change) -> None:
 
 
 def _size(change: Change) -> int:
-    """Return an upper bound of a change's bytes in an entry, without its actor and state.
+    """Return an upper bound on the bytes that a change takes in a log entry, not counting the actor's name and state.
 
     Raises if the change cannot be encoded.
     """

@@ -75,20 +75,24 @@ class Snapshot(Protocol):
     """A read-only view of a store as of one moment. Its methods raise OrbitError."""
 
     def order(self, actor: str) -> bytes:
-        """Return the sort key by which `actors` and `scheduled` order this actor."""
+        """Return an actor's sort key in the order in which the methods `actors` and `scheduled` yield actors."""
 
     def actors(self, choice: Choice) -> Iterator[StoredActor]: ...
 
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]: ...
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
-        """Yield (actor, call id, answer, note) for each kept answer that has a note on its call.
+        """Yield (actor, call id, answer, note) for each saved answer of a call for which a note was saved, too.
 
-        The note is the key reservation of the call's idempotency key, or else the text kept under `METHOD_OF`.
+        The note is the record that the call's idempotency key is in use, or else the text saved under `METHOD_OF`,
+        which names the call's method.
         """
 
     def outcomes(self) -> Iterator[tuple[str, str]]:
-        """Yield (id, result) for each kept transaction whose result may have a stamp hidden in its JSON."""
+        """Yield (id, JSON result) for each saved transaction result that may contain a stamp.
+
+        A stamp is a hidden text that records which classes wrote the value.
+        """
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]: ...
 

@@ -113,7 +113,7 @@ class Draft:
         self.part: tuple[int, bytes] = 0, b""
 
     def write(self, journal: str, number: int, now_ms: int, *, is_packed: bool) -> bytes:
-        """Return the bytes of the whole entry.
+        """Encode the collected items as one log entry, and return its bytes.
 
         Args:
             is_packed: Whether to use the packed format, which must be the format of the commits. Only a packed entry
@@ -146,7 +146,10 @@ class Draft:
 
 
 def read_entry(data: bytes) -> Entry:
-    """Read an entry of any version. Raises ParseError or SerializationError, also for one of a later release."""
+    """Decode a log entry of any known version.
+
+    Raises ParseError or SerializationError if the entry is invalid, or if a later release wrote it in a newer format.
+    """
     if not data:  # each start probes a version with an empty entry, which should not compile the old decoder
         return Entry("", 0, 0, 1, [], (), (), (), (), None)
     if not data.startswith(_FIRST_BYTES):
@@ -201,7 +204,7 @@ def _unpack_update(read: Read) -> lite.RecordedCallUpdate:
 
 
 def may_have_homes(data: bytes) -> bool:
-    """Return whether an entry may place actors on nodes or release them, from its header alone."""
+    """Return whether a log entry may assign actors to nodes, or end such assignments. Reads only the entry's header."""
     return data.startswith(_FIRST_BYTES) and bool(_ENTRY.unpack_from(data)[-1])
 
 
@@ -241,7 +244,10 @@ def name_parts(count: int, *, is_packed: bool) -> bytes:
 
 
 def read_commit(data: bytes) -> StoredCommit:
-    """Decode a large commit from its joined parts. They may have an older version than the entry that names them."""
+    """Decode a large commit from the joined parts in which it was sent.
+
+    The parts may have an older format version than the final entry that applies them.
+    """
     return _unpack_commits(BytesIO(data).read, 1)[0] if data.startswith(PACKED) else _read_old(data).commits[0]
 
 

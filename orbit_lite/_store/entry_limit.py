@@ -39,7 +39,10 @@ class EntryLimit:
         self._expiry: asyncio.TimerHandle | None = None
 
     async def measure(self, items: int, sending: Awaitable[None]) -> None:
-        """Await `sending`, for an entry of `items` items, and adjust the limit to the longest stall of the loop."""
+        """Await the sending of a log entry with `items` items, and adapt the limit on the items of later entries.
+
+        The longer the event loop is blocked meanwhile, the lower the new limit.
+        """
         loop = asyncio.get_running_loop()
         looked = loop.time()
         longest = _TICK

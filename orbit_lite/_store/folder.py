@@ -32,7 +32,7 @@ from orbit_lite.storage.refounding import latest_configuration
 
 
 def had_log(data_dir: Path) -> bool:
-    """Return whether a folder has files that a node writes only once it has a log. Raises as `kept_name` does."""
+    """Return whether a data folder shows that its node once had a Raft log. Raises as `kept_name` does."""
     return _was_member(data_dir) or (data_dir / CLUSTER_FILE).exists() or any((data_dir / ACTORS).glob(f"{FILE}*"))
 
 

@@ -59,13 +59,13 @@ def _signature(names: frozenset[str]) -> bytes:
 
 
 class IndexEntries:
-    """Reads and changes the indexes of all actor types, across the recent changes and the tables."""
+    """Reads and changes the indexes of all actor types. It combines the stored tables with recent changes in memory."""
 
     def __init__(self, layers: Layers) -> None:
         self._layers = layers
 
     def packed(self, actor: str) -> bytes:
-        """Return an actor's index keys, packed."""
+        """Return an actor's keys in all its indexes, encoded as bytes; empty if it has none."""
         layers = self._layers
         for layer in (layers.recent, layers.before):
             if actor in layer.index_keys:
@@ -128,7 +128,10 @@ class IndexEntries:
         self.replace(actor, pack_index_keys([*kept, *new]))
 
     def refusal(self, changes: Sequence[Change]) -> lite.RefusedCommit | None:
-        """Return a refusal if a commit would duplicate a unique key, or that index is not ready; else None.
+        """Return why a commit violates a unique index, or None if it does not.
+
+        It does if two actors would have the same unique key, or if it adds a key to a unique index that some actors
+        still lack.
 
         Only the keys that remain after all of the commit's changes count.
         """
@@ -175,7 +178,10 @@ class IndexEntries:
 
 
 def _sorted(layer: Recent, wanted: str) -> SortedKeys[Position]:
-    """Return a layer's sorted entries of one index. It first sorts in all pending changes, so only scans pay."""
+    """Return the sorted entries of the index `wanted` within a set of recent changes.
+
+    Writes leave their entries unsorted, and this function sorts them in first. So only scans pay for sorting.
+    """
     for actor, earlier in layer.unsorted.items():
         entries = entries_of(actor, layer.index_keys[actor])
         for index, key in entries ^ entries_of(actor, earlier):

@@ -126,7 +126,7 @@ class Log(Protocol):
 
 @dataclass(slots=True)
 class _Question:
-    """A request other than a commit, such as a claim or an abort, that waits for an entry.
+    """A request other than a commit, such as a claim or an abort, that waits to be sent in a log entry.
 
     Attributes:
         kind: The name of the list in `Draft` to which the items go.
@@ -373,23 +373,29 @@ class Journal:
         return claimed
 
     def _claim_early(self, actor: AddressableReference) -> None:
-        """Claim an actor in the same entry that places it on this node. `claim` or `_drop_claim` must follow.
+        """Claim an actor in the same log entry that places it on this node. Call `claim` or `_drop_claim` afterwards.
 
-        `claim` uses the early claim only if it is still the latest. If the actor is placed on another node, the early
-        claim costs that node at worst a refused commit, like the late claim of a node that has lost its lease.
+        `claim` reuses this early claim, unless the actor was claimed again since. If the actor is placed on another
+        node after all, the early claim causes at worst one refused commit on that node.
         """
         if (name := actor_to_text(actor)) not in self._early and name not in self._held:
             self._early[name] = self._ask("claims", _encoded(name))
 
     def _early_record(self, name: str) -> Life | None:
-        """Return the record from the actor's early claim, if that claim is decided and still the latest; else None."""
+        """Return the actor's record from the claim that `_claim_early` has sent.
+
+        Return None if there is no such claim, it is not applied yet, or the actor was claimed again since.
+        """
         if (early := self._early.get(name)) is not None and early.done() and isinstance(self._store, RecordsMachine):
             with suppress(OrbitError):
                 return self._store.life(name, early.result())
         return None
 
     def _take_claim(self, actor: AddressableReference) -> Life | None:
-        """Use up the actor's early claim, and return what `claim` would. Return None if `claim` would have to wait."""
+        """Fast path of `claim`: consume the claim that `_claim_early` has sent, and return the actor's record.
+
+        Return None if `claim` would have to wait.
+        """
         claimed = self._early_record(name := actor_to_text(actor))
         if claimed is None or prepared_state(claimed.state) is not None:
             return None
@@ -398,7 +404,10 @@ class Journal:
         return claimed
 
     def _drop_claim(self, actor: AddressableReference) -> None:
-        """Give up the actor's early claim, if it has one. Delete a record that holds only that claim."""
+        """Abandon the claim that `_claim_early` has sent for an actor, if any.
+
+        If the actor has no saved state, also delete the empty record that the claim has created.
+        """
         if (claimed := self._early_record(name := actor_to_text(actor))) is not None and not claimed.version:
             self.commit(ChangeSet((Change(actor, claimed.epoch, 0, 1),)))
         self._early.pop(name, None)
@@ -470,7 +479,7 @@ class Journal:
         await asyncio.gather(*(self.update(lite.RecordedCallUpdate(number, due, at_ms=at)) for number in numbers))
 
     async def _takes_plans(self) -> bool:
-        """Return whether an update of a scheduled call may carry `plan_due_ms`, `plan_ms` and `fired_ms`.
+        """Return whether all nodes accept the fields `plan_due_ms`, `plan_ms` and `fired_ms` in a call's update.
 
         Earlier releases refuse these fields, except in a packed entry.
         """
@@ -548,7 +557,7 @@ class Journal:
             self._sending = None
 
     async def _send(self, entry: _Entry, taken: int) -> None:
-        """Send an entry, and tell its callers how it has ended.
+        """Send a log entry, and report its outcome to the callers whose commits and requests it carries.
 
         Args:
             taken: How many changes and requests had arrived since the previous entry.
@@ -601,7 +610,10 @@ class Journal:
         return not getattr(self._log, "_is_private", False)
 
     def _take(self) -> _Entry | None:
-        """Fill the next entry with as much pending work as fits. Return None if all work waits for a version check."""
+        """Fill the next log entry with as many pending commits and requests as fit.
+
+        Return None if all of them wait for the confirmation that all members read a newer entry format.
+        """
         entry = _Entry(self._room)
         passed: list[Commit] = []  # they stay in the queue, and so do later commits of their actors
         blocked: set[str] = set()
@@ -634,17 +646,17 @@ class Journal:
         return None if entry.is_empty else entry
 
     def _write(self, entry: _Entry) -> bytes:
-        """Give an entry the next number, and return its bytes."""
+        """Give a log entry this journal's next sequence number, and return the entry's bytes."""
         if self._packing is None and self._may_pack:
             self._ask_to_pack()
         self._number += 1
         return entry.draft.write(self._name, self._number, self._clock(), is_packed=self._is_packed)
 
     def _piece(self, commit: Commit, entry: _Entry) -> bytes | None:
-        """Return the bytes that commit these changes in this entry, or None if they must wait. Raises OrbitError.
+        """Return the bytes to add to a log entry for a commit, or None if the commit must wait for a later entry.
 
-        If the commit is too large, its next part is added to the entry. A part leaves half of the room to other
-        commits.
+        A commit that is too large for one entry is sent in parts, and this method adds its next part to the entry. A
+        part leaves half of the entry's room to other commits. Raises OrbitError.
         """
         data = commit.encode(self._room, self._is_packed)
         is_whole = len(data) <= self._room or not self._store._needs_parts
@@ -724,7 +736,10 @@ class Journal:
             self._packing.add_done_callback(lambda _: self._has_asked_to_pack.set())
 
     async def _begin_to_pack(self) -> None:
-        """Ask the log until all members read each packed version, and switch to it. No commit waits for this."""
+        """Switch to each version of the packed (binary) entry format as soon as all members can read that version.
+
+        This asks the log repeatedly, in the background. No commit waits for it.
+        """
         version = FIRST_PACKED
         while version <= self._newest:
             try:
@@ -739,7 +754,10 @@ class Journal:
                 version += 1
 
     async def _upgrade(self, version: int) -> None:
-        """Ask the log whether all members read this version of entries. If not, refuse the commits that need it."""
+        """Ask the log whether all members read this version of the entry format.
+
+        If some member does not, refuse the commits that need this version.
+        """
         try:
             await self._log.propose(ACTORS, b"", version=version, timeout=_VERSION_PATIENCE)
         except OrbitError as error:
@@ -762,7 +780,10 @@ class Journal:
     # ------------------------------------------------------------ the end
 
     def _lose(self, entry: _Entry, error: OrbitError) -> None:
-        """Fail everything in an entry, and the later changes of its actors, which build on it."""
+        """Fail all commits and requests in a log entry that the cluster has not confirmed.
+
+        If the entry may have taken effect, also refuse the later changes of the same actors, which build on it.
+        """
         is_unsure = isinstance(error, StateUnknown)
         for commit in entry.commits:
             _end([commit], error if is_unsure else _refusal(error.message, retryable=error.retryable))
@@ -821,7 +842,7 @@ def _end(commits: Sequence[Commit], error: OrbitError | None) -> None:
 
 
 def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None, bool]:
-    """Return the result of a call or transaction, and whether a restore may have undone it since."""
+    """Return the saved result of a call or transaction (or None), and whether a restore may have undone its effects."""
     if (result := state.result(id, actor)) is None or result[2] is None:
         return result, False
     is_undone = state.result(RESTORED, actor, after=result[1]) is not None
@@ -844,9 +865,9 @@ def _encoded(*names: str) -> list[bytes]:
 
 
 def _final(transaction: str) -> str:
-    """Return the auxiliary id that is aborted, too, to record that this transaction's abort was final.
+    """Return the pseudo transaction id whose abort records that `transaction` was aborted for good.
 
-    Nodes of every version keep that record.
+    Nodes of every version remember aborted ids, so all of them keep this record.
     """
     return f"\0final {hashlib.sha256(transaction.encode(errors='surrogatepass')).hexdigest()}"
 

@@ -89,7 +89,7 @@ class Keys:
 
     @property
     def shape(self) -> str:
-        """A description of the keys' kinds besides None, such as "(str, number)".
+        """A description of the kinds of values, other than None, that these keys encode, such as "(str, number)".
 
         It is stored, in order to notice that a changed class needs other keys.
         """
@@ -143,7 +143,10 @@ def item_hints(annotation: Any, count: int) -> Sequence[Any] | None:
 
 
 def has_kinds(annotation: Any, value: Any) -> bool:
-    """Return whether a value from `value_of` is of a kind that the annotation's keys have, and so are its items."""
+    """Return whether a decoded key has a kind (number, string, ...) that the annotation allows.
+
+    `value` comes from `value_of`. The items of a tuple are checked, too.
+    """
     if isinstance(value, tuple) and (hints := item_hints(annotation, len(value))) is not None:
         return len(hints) == len(value) and all(map(has_kinds, hints, value))
     return untyped_key(value)[:1] in keys_of(annotation).kinds
@@ -151,9 +154,10 @@ def has_kinds(annotation: Any, value: Any) -> bool:
 
 @lru_cache(256)
 def without_key(header: bytes) -> bytes:
-    """Return a row space's header with its sample of a dict's key blanked, so that only the key's kinds remain.
+    """Remove user data from the stored header of a dict collection: replace its sample key with a blank key.
 
-    Release 0.2.0 kept a real key in the header, even after that key was deleted.
+    The blank key has the same kinds of values. Release 0.2.0 kept a real key in the header, even after that key was
+    deleted. Any other header is returned unchanged.
     """
     with suppress(ValueError, TypeError, Misfit):
         if header.startswith(b'["dict"'):
@@ -164,7 +168,7 @@ def without_key(header: bytes) -> bytes:
 
 
 def _blank(value: Any) -> bytes:
-    """Return the key of a placeholder with the same kinds as this value, such as `(0, "")` for `(5, "a")`."""
+    """Return the encoded key of a blank value with the same types as `value`, such as `(0, "")` for `(5, "a")`."""
     if isinstance(value, tuple):
         return _TUPLE + b"".join(map(_blank, value)) + _END
     blanks = None, 0, "", b"", UUID(int=0), date.min, _YEAR_ONE, _YEAR_ONE.replace(tzinfo=UTC), timedelta()
@@ -214,7 +218,7 @@ def _moment(value: datetime) -> bytes:
 
 
 def _read(key: bytes, at: int) -> tuple[Any, int]:
-    """Return the value whose key begins at this position, and where the key ends."""
+    """Decode the sortable key that begins at position `at`. Return its value, and the position after it."""
     kind, start = key[at : at + 1], at + 1
     if kind in (_TEXT, _BYTES):
         end = key.index(_END, start)
@@ -281,7 +285,10 @@ _SCALARS: dict[type, tuple[tuple[bytes, ...], Any, Callable[[Any], bytes]]] = {
 
 
 def untyped_key(value: Any) -> bytes:
-    """Return a value's key from its runtime type alone. Enum members and literals have no annotation to go by."""
+    """Encode a value as a sortable key by its runtime type, without an annotation.
+
+    The values of enum members and literals need this, because they have no annotation.
+    """
     if isinstance(value, Enum):
         try:
             return untyped_key(value.value)

@@ -37,7 +37,7 @@ _Found = TypeVar("_Found", bound=tuple[Any, ...])
 
 
 class StoredSpace(NamedTuple):
-    """The metadata of a space, which is a named set of an actor's rows: a `Space`, plus the id of its rows.
+    """The metadata of a row space (a named group of an actor's rows), with the id under which the rows are stored.
 
     Attributes:
         id: The id under which the rows are stored. A cleared space gets an id that was never used.
@@ -88,7 +88,7 @@ def _sorted_keys() -> dict[Any, SortedKeys[Any]]:
 
 @dataclass(slots=True, eq=False)
 class Recent:
-    """The changes that the tables do not have yet. In the dicts, a value of None means deleted.
+    """The changes of records that are in memory, and not yet in the stored tables. In the dicts, None means deleted.
 
     Attributes:
         since: The index of the last entry before these changes.
@@ -142,7 +142,7 @@ class Tables(Protocol):
     def record(self, actor: str) -> Record | None: ...
 
     def repeated(self, actor: str) -> Sequence[Answer]:
-        """Return the kept answers to those of the actor's calls that arrived more than once."""
+        """Return the saved results of the actor's calls that arrived more than once."""
 
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
         """Return the result of a call of the actor, or of a transaction if `actor` is empty.
@@ -154,10 +154,13 @@ class Tables(Protocol):
     def call(self, number: int) -> StoredCall | None: ...
 
     def numbers(self, actor: str) -> Mapping[str, int]:
-        """Return the numbers of the actor's scheduled calls by name."""
+        """Return the number (the id) of each of the actor's scheduled calls, by the call's name."""
 
     def due(self) -> Generator[tuple[int, int], None, None]:
-        """Yield (time, number) of the scheduled calls that are to be tried, earliest first. Close it at the end."""
+        """Yield (time of the next attempt, number) for the scheduled calls that are to be tried, earliest first.
+
+        The caller must close the generator.
+        """
 
     def calls_at(self, at_ms: int, limit: int) -> Sequence[StoredCall]:
         """Return the scheduled calls whose next attempt is at `at_ms`, by number. Parked calls have the time 0."""
@@ -169,7 +172,7 @@ class Tables(Protocol):
         """Return the number of the actor's scheduled call of this name."""
 
     def names(self, start: str, end: str, limit: int) -> Sequence[str]:
-        """Return the actors with a state from `start` up to `end`, sorted."""
+        """Return the sorted names of the actors that have a saved state, in the range from `start` up to `end`."""
 
     def spaces(self, actor: str) -> Mapping[str, StoredSpace]: ...
 
@@ -208,16 +211,19 @@ class Layers:
         self._generation = actor_caches.generation
 
     def begin_layer(self, index: int) -> None:
-        """Move `recent` to `before`, and begin an empty `recent`. The tables must already have the old `before`."""
+        """Start a new, empty set of `recent` changes, and keep the present set as `before`.
+
+        The old `before` is dropped, so it must already be written to the tables.
+        """
         if len(self._versions) > _MOST_VERSIONS or self._generation != actor_caches.generation:
             self._versions, self._generation = {}, actor_caches.generation
         self._versions |= {actor: one and (one[0], one[1], None) for actor, one in self.before.records.items()}
         self.before, self.recent, self.skipped = self.recent, Recent(index), 0
 
     def version_of(self, actor: str) -> Record | None:
-        """Return the actor's record for its epoch and version; the state may be left out.
+        """Return the actor's record, for a caller that needs only its epoch and version: the state may be left out.
 
-        For an actor in use, this does not read the tables.
+        For an actor in use, the answer comes from memory. Return None if the actor has no record.
         """
         for records in (self.recent.records, self.before.records, self._versions):
             if actor in records:

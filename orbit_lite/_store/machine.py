@@ -171,9 +171,9 @@ class RecordsMachine:
         return reply
 
     def _pass_over(self, index: int, data: bytes) -> None:
-        """Replay an entry that the file already has: only give its homes and releases to the directory.
+        """Replay a log entry that the records file already has, for the directory only.
 
-        The directory is rebuilt from the log, so it still needs them.
+        The directory is rebuilt from the log, so it still needs the entry's placements and releases of actors.
         """
         if may_have_homes(data):
             entry = read_entry(data)
@@ -202,7 +202,7 @@ class RecordsMachine:
                     listener(TransactionEnd(transaction, index))
 
     def _backlog(self) -> Awaitable[object] | None:
-        """Return an awaitable that delays the journal while the file is far behind, or None if it is not.
+        """If the records file lags far behind the log, return an awaitable that delays the next entry; else None.
 
         If the running write fails, the next entry raises its error.
         """
@@ -211,7 +211,7 @@ class RecordsMachine:
         return asyncio.to_thread(wait, [self._writing], _BACKLOG_PATIENCE)
 
     def ask(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
-        """Run a query function on the state. Raises as `apply` does."""
+        """Run a query function on the actors' records under the lock, and return its result. Raises as `apply` does."""
         try:
             with self._lock:
                 if self.state.skipped >= _MOST_SKIPPED and self._is_whole and self._is_restored:
@@ -229,7 +229,7 @@ class RecordsMachine:
         return self.ask(lambda state: self._unless_emptied(state).life(actor, epoch))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
-        """Answer each question about rows or indexes with a page, all as of one moment."""
+        """Run several queries for rows or index entries on one consistent state, and return a page for each query."""
         if self.state.head.moved_to:
             raise StateUnavailable(MOVED)
         return self.ask(lambda state: [answer(self._unless_emptied(state), question) for question in questions])
@@ -304,7 +304,7 @@ class RecordsMachine:
         self._in_turn(self._begin_to_write)
 
     def _in_turn(self, begin: Callable[[], Future[_Answer]]) -> _Answer:
-        """Wait until no other work runs on the tables, start new work with `begin`, and return its result."""
+        """Wait until no other work runs on the SQLite tables, start new work with `begin`, and return its result."""
         try:
             while True:
                 writing = self._writing
@@ -372,7 +372,7 @@ class RecordsMachine:
                 return begun
 
     def _submit(self, work: Callable[[], _Answer]) -> Future[_Answer]:
-        """Run work on the tables: in their thread, or at once if they are in memory."""
+        """Run `work` in the thread that writes the tables, or at once for in-memory tables. Return its future."""
         if self._thread is not None:
             return self._thread.submit(work)
         done = Future[_Answer]()
@@ -435,7 +435,10 @@ class RecordsMachine:
         return reading(lambda: copy)
 
     def _reopen(self) -> SqliteTables:
-        """Open the file again, with everything that was applied, for another thread. In memory, return empty tables."""
+        """Write all applied entries to the records file, and open that file a second time, for another thread.
+
+        If the records are only in memory, return empty tables.
+        """
         self.flush()
         with self._file_lock:
             self._unless_emptied(self.state)

@@ -69,7 +69,10 @@ class Store(Protocol):
         """
 
     async def _pages(self, questions: Sequence[Question]) -> Sequence[Page]:
-        """Answer each question about rows or indexes with a page, all as of one moment; see `Records.read`."""
+        """Run several queries for rows or index entries on one consistent state, and return a page for each query.
+
+        See `Records.read`.
+        """
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
         """Return a context manager that opens a read-only view of the store, as of now or later.

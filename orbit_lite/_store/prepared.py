@@ -50,7 +50,10 @@ class PreparedState:
     parts: int = 0
 
     def to_bytes(self) -> bytes:
-        """Encode this as an actor's record, for `prepared_state` to decode. Without parts, every release reads it."""
+        """Encode this prepared state as an actor's record, for `prepared_state` to decode.
+
+        If `parts` is 0, every release can read the result.
+        """
         items = [self.transaction, _text(self.before), _text(self.after)]
         return _PREFIX + json.dumps([*items, self.parts] if self.parts else items).encode()
 
@@ -126,7 +129,10 @@ def aborted(actor: AddressableReference, claimed: Life, prepared: PreparedState)
 
 
 def _pack(change: Change) -> bytes:
-    """Return a change's rows, scheduled calls and index keys as JSON. The store checks none of these keys again."""
+    """Encode a change's rows, scheduled calls and index keys as JSON, to be saved until its transaction commits.
+
+    The store does not check these index keys again at the commit.
+    """
     spaces = [
         [name, list(space.rows.items()), space.is_cleared, space.floor, space.header]
         for name, space in change.spaces.items()
@@ -137,7 +143,10 @@ def _pack(change: Change) -> bytes:
 
 
 def _unpack(data: bytes, change: Change) -> Change:
-    """Return the change with the rows, scheduled calls and index keys from `_pack`. It clears the space PREPARED."""
+    """Return `change` with the rows, scheduled calls and index keys that `_pack` has encoded in `data`.
+
+    The returned change also clears the row space PREPARED, in which `data` was saved.
+    """
     packed, calls, cancelled, keys = json.loads(data)
     spaces = {
         name: SpaceChange({_data(key): _data(value) for key, value in rows}, is_cleared, _data(floor), _data(header))

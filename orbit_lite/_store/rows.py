@@ -49,13 +49,13 @@ def new_space_id(change: Change, epoch: int, name: str) -> bytes:
 
 
 class Rows:
-    """Reads and changes the rows of all actors, across the recent changes and the tables."""
+    """Reads and changes the rows of all actors. It combines the stored tables with recent changes in memory."""
 
     def __init__(self, layers: Layers) -> None:
         self._layers = layers
 
     def spaces(self, actor: str) -> Mapping[str, StoredSpace]:
-        """Return an actor's spaces by name."""
+        """Return the metadata of an actor's row spaces (named groups of rows), by name."""
         layers = self._layers
         for layer in (layers.recent, layers.before):
             if actor in layer.spaces:
@@ -74,7 +74,7 @@ class Rows:
     def scan(
         self, space: StoredSpace, start: bytes, end: bytes | None, is_reversed: bool
     ) -> Generator[tuple[bytes, bytes | None], None, None]:
-        """Yield the rows with start <= key < end. Close it at the end."""
+        """Yield the rows of a row space with start <= key < end. The caller must close the generator."""
         layers, bounds = self._layers, (max(start, space.floor), end, is_reversed)
         in_memory = layers.recent, layers.before
         changed = [layer.rows.get(space.id, {}) for layer in in_memory]
@@ -87,7 +87,7 @@ class Rows:
             yield from layers.merged([*scans, written], changed, 0, is_reversed)
 
     def _changed(self, space_id: bytes) -> list[dict[bytes, bytes | None]]:
-        """Return the changed rows of a space in each layer, the newest first."""
+        """Return the changed rows of a row space from each set of recent changes in memory, the newest set first."""
         layers = self._layers
         return [rows for layer in (layers.recent, layers.before) if (rows := layer.rows.get(space_id))]
 

@@ -95,7 +95,10 @@ def _refused(reason: str) -> lite.RefusedCommit:
 
 
 def _parts_of(author: str) -> StoredSpace:
-    """Return the row space in which a journal's large commit is collected. Its id is longer than any actor's."""
+    """Return the row space (group of rows) that collects the parts of a large commit from the journal `author`.
+
+    The space's id is longer than the ids of actors' spaces, so they never collide.
+    """
     return NO_SPACE._replace(id=f"the parts of a commit by {author}".encode())
 
 
@@ -126,7 +129,7 @@ class RecordsState(Layers):
     # ------------------------------------------------------------ look-ups
 
     def repeated(self, actor: str) -> list[Answer]:
-        """Return the kept answers to those of the actor's calls that arrived more than once."""
+        """Return the saved results of the actor's calls that arrived more than once."""
         for layer in (self.recent, self.before):
             if actor in layer.repeated:
                 answers = layer.repeated[actor]
@@ -159,7 +162,7 @@ class RecordsState(Layers):
     def is_delivered(self, number: int, due_ms: int) -> bool:
         """Return whether a scheduled call need not be made any more: it was answered, cancelled or replaced.
 
-        A replica may hear of a call before it has the entry that scheduled it, or the one that moved it to this time.
+        Return False if this replica has yet to apply the entry that scheduled the call, or that moved it to `due_ms`.
         """
         stored = self.call(number)
         return number <= self.head.last_number if stored is None else stored[1].due_ms > due_ms
@@ -222,7 +225,7 @@ class RecordsState(Layers):
         return sorted(calls, key=lambda stored: stored[1].number)[:limit]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
-        """Return at most `limit` actors with a state from `start` up to `end`, sorted."""
+        """Return the sorted names of up to `limit` actors with a saved state, from `start` up to `end`."""
         recent = {**self.before.records, **self.recent.records}
         changed = {actor: record for actor, record in recent.items() if start <= actor < end}
         found = {*self.tables.names(start, end, limit + len(changed))} - changed.keys()

@@ -221,7 +221,10 @@ class Conductor:
             run.give_up("its coordinator has failed")
 
     async def _follow(self, run: _Run) -> bool:
-        """Perform the duties of the transaction's state, and wait for the next state. Return whether it has ended."""
+        """Perform the coordinator's steps for the transaction's current state, and wait for the next state.
+
+        Return whether the transaction has ended.
+        """
         core, state = run.core, run.core.state
         if state in (StateType.ABORTING, StateType.ABORTED):
             run.settle(TransactionAborted(core.reason, retryable=not core.refused))
@@ -342,7 +345,10 @@ class Conductor:
     # ------------------------------------------------------------ the marker of own changes
 
     async def _claim(self, marker: AddressableReference) -> Life:
-        """Claim and return the record whose write decides the outcome. That makes any write still in flight fail."""
+        """Claim and return the marker record, whose write decides the transaction's outcome.
+
+        The claim makes any write to that record that is still in flight fail.
+        """
         records = self._records_or_fail()
         return await insist(lambda: records.claim(marker))
 

@@ -22,7 +22,7 @@ __all__ = ["DUTIES", "FINAL", "Coordinator", "Duty", "Signal"]
 
 
 class Duty(enum.Enum):
-    """A step that a coordinator must perform in a state."""
+    """A step that the coordinator of a two-phase commit must perform in one of its states."""
 
     BEGIN = "write down the transaction and its participants"
     DECIDE = "write down the outcome"

@@ -140,7 +140,10 @@ class TwoPhaseCommit:
                 await self._participants.learn(message, sender)
 
     async def _tell(self, transaction: TransactionId, target: AddressableReference, sender: NodeId) -> None:
-        """Answer a participant that asks for the outcome. Read the log first: no entry means aborted."""
+        """Answer a participant that asks for a transaction's outcome.
+
+        This first catches up with the log, because a transaction without a log entry counts as aborted.
+        """
         await self._log.read()
         if (state := self.machine.answer(transaction, self.node_id)) is None:
             raise ClusterError(f"nothing is known of {transaction} here")
@@ -251,7 +254,10 @@ class TwoPhaseCommit:
 
 
 def _refuse_namesakes(participants: Iterable[AddressableReference]) -> None:
-    """Raise TransactionAborted for two actors such as 7 and "7": their votes and branches would have one name."""
+    """Raise TransactionAborted if two participants of one type have keys with the same text, such as 7 and "7".
+
+    Their votes, and their parts of the transaction, would have the same name.
+    """
     names = set()
     for participant in participants:
         name = participant.addressable_type, str(participant.key)

@@ -189,9 +189,10 @@ def connect_two_phase(
                 raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
 
     def agreed_actor(actor: AddressableReference) -> AddressableReference:
-        """Return the actor that all members take this reference for: a string key, while any member ignores key kinds.
+        """Return the actor reference that all members agree on: with a string key, while any member ignores key kinds.
 
-        Release 0.4.0 would prepare "7" beside 7 for a resent Prepare, and its state machine would fail when both end.
+        Otherwise return `actor` unchanged. For a resent Prepare, release 0.4.0 would prepare the actor "7" beside the
+        actor 7, and its state machine would fail when both end.
         """
         if isinstance(actor.key, StringKey) or actors.registry._declared_kind(actor.addressable_type) is not None:
             return actor

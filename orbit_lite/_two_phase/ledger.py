@@ -35,7 +35,7 @@ async def insist(work: Callable[[], Awaitable[_Result]]) -> _Result:
 
 
 class Ledger:
-    """Writes entries about two-phase commits to the log, and has this node's copy of the resulting state.
+    """Writes entries about two-phase commits to the log, and holds this node's copy of the resulting state.
 
     The copy, `machine`, may lag behind the log until `refresh` returns.
     """

@@ -106,7 +106,7 @@ class DecisionMachine:
         return [hold for member in members if (hold := self._held.get((transaction, member))) is not None]
 
     def namesake(self, transaction: str, participant: AddressableReference) -> AddressableReference | None:
-        """Find the transaction's participant that has this type and the same key as text, such as 7 for "7".
+        """Return the transaction's participant of the same type whose key has the same text, such as 7 for "7".
 
         A participant that still waits for the outcome is preferred. Return None if there is no such participant.
 
@@ -321,7 +321,7 @@ class DecisionMachine:
 
 
 def _written(rows: Mapping[str, Sequence[Any]]) -> Iterator[bytes]:
-    """Yield a JSON object, a few of its rows at a time."""
+    """Yield the snapshot's JSON object in pieces, each with a few items of one of the lists in `rows`."""
     yield b'{"format":%d' % _FORMAT
     for name, entries in rows.items():
         yield b',"%s":[' % name.encode()

@@ -27,7 +27,7 @@ class BranchState(enum.Enum):
 
 
 class Order(enum.Enum):
-    """What a participant is told to do."""
+    """What a coordinator tells a participant of a two-phase commit to do."""
 
     PREPARE = "prepare"
     REFUSE = "its resource cannot prepare"
@@ -36,7 +36,7 @@ class Order(enum.Enum):
 
 
 class Duty(enum.Enum):
-    """One step in carrying out an order."""
+    """One step that a participant of a two-phase commit takes to carry out its coordinator's order."""
 
     HOLD = "write down that it takes part"
     PREPARE = "let the resource prepare"

@@ -197,10 +197,10 @@ class Participants:
         await self._follow(state, order, task)
 
     async def _keep_participant(self, task: _Task) -> None:
-        """Redirect an order to the actor that the transaction's first order for the same key, as text, has reached.
+        """Redirect a coordinator's order to the actor that the transaction's earlier orders have reached.
 
-        An upgrade of either cluster, or a newly declared kind of key, can change how a key is read while a transaction
-        is open.
+        Orders name an actor's key as text, so "7" may mean the integer or the string. An upgrade of either cluster, or
+        a newly declared kind of key, can change that meaning while a transaction is open.
         """
         machine = self.ledger.machine
         transaction = task.transaction.id
@@ -222,7 +222,10 @@ class Participants:
                 return
 
     async def _do(self, duty: Duty, state: BranchState, task: _Task) -> tuple[BranchState, Order] | None:
-        """Perform one duty. Return None to go on, or the (state, order) whose duties replace the remaining duties."""
+        """Perform one step (duty) of a coordinator's order.
+
+        Return None to go on with the next step, or the (state, order) whose steps replace the remaining steps.
+        """
         branch = task.transaction.id, task.participant
         match duty:
             case Duty.HOLD:

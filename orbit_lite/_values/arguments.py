@@ -124,7 +124,11 @@ def unwrap_arguments(values: list[Json]) -> list[Json]:
 
 
 def _unwrap(wrapper: dict[str, Any]) -> tuple[Any, object]:
-    """Return the value in a wrapper with its notes, and the names of all arguments if the wrapper has them."""
+    """Unwrap an argument from its `{"value": …, "type_name": …}` object.
+
+    Return the value, with its notes (details such as a time zone) attached, and the names of all the call's arguments.
+    The names are None if this wrapper does not carry them.
+    """
     if not wrapper["type_name"].startswith((_NOTES, _NUMBER_NOTES)):
         return wrapper["value"], None
     try:
@@ -187,7 +191,7 @@ def render_named(args: Sequence[Json], names: Names) -> str:
 
 
 def size_without_names(text: str) -> int:
-    """Return the size in bytes of saved arguments, without the names that we added: those count towards no limit."""
+    """Return the bytes of a call's saved arguments, without the added argument names, which count towards no limit."""
     names = re.search(_NAMES_IN_TEXT, text)
     added = 0 if names is None else len(names[0].encode()) + len('{"value":,]"}')
     return len(text.encode()) - added

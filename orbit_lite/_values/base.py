@@ -104,7 +104,10 @@ class Run:
 
     @property
     def is_earlier(self) -> bool:
-        """Whether the value was saved before, so that it may fit an earlier version of its class and not today's."""
+        """Whether the value comes from an earlier save, rather than being about to be saved.
+
+        Such a value may fit only an earlier version of its class.
+        """
         return self.is_saved and not self.is_new
 
     def loss(self) -> str:
@@ -138,7 +141,9 @@ Load = Callable[[Any, Run], Any]
 
 
 class Trial(NamedTuple):
-    """A tentative reading of a JSON value. It uses a copy of the `Run`, so a caller can compare several readings.
+    """A tentative reading of a JSON value, which a caller can compare with other readings before it accepts one.
+
+    It records its findings in a copy of the conversion's context (`Run`).
 
     Attributes:
         value: The JSON value.
@@ -154,7 +159,10 @@ class Trial(NamedTuple):
 
     @classmethod
     def of(cls, load: Load, value: Any, run: Run) -> Trial:
-        """Try to read the value with `load`. The outcome is cached: nested trials would take exponential time."""
+        """Try to read a JSON value with `load`, and return the `Trial` with the result or the error.
+
+        The outcome is cached, because nested trials would otherwise take exponential time.
+        """
         if (key := (load, id(value))) not in run.trials:
             own = copy(run)
             own.unknown, own.gaps, own.doubts, own.violations = {}, [], (), run.violations
@@ -175,7 +183,10 @@ class Trial(NamedTuple):
         return self.strays + sum(len(gap.missing) for gap in self.run.gaps)
 
     def accept(self, run: Run) -> Any:
-        """Adopt this reading: add its findings to `run` and return its value, or raise its error."""
+        """Accept this tentative reading: add its findings to the context `run`, and return its value.
+
+        If the reading has failed, raise its error.
+        """
         if self.error:
             raise copy(self.error) from self.error.__cause__  # callers add their places to it
         run.unknown |= self.run.unknown

@@ -122,7 +122,7 @@ def _is_simple(cls: type, fields: Sequence[Field]) -> bool:
 
 
 def generated_fields(fields: Sequence[Field]) -> set[str]:
-    """Return the names of the fields whose default may differ from run to run."""
+    """Return the names of the fields whose default may differ between runs of the program, such as a timestamp."""
     return {field.name for field in fields if not has_constant_default(field)}
 
 
@@ -133,9 +133,9 @@ def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
 
 
 def check_excused(error: Exception, cls: type, fields: Sequence[Field], loaded: Container[str], run: Run) -> None:
-    """Raise a Misfit for a constructor's exception, unless the exception is excused.
+    """Raise a Misfit for an exception from a class's constructor, unless the exception may be ignored.
 
-    It is excused if the run is forced, or if it only lists violated constraints that a saved value may keep.
+    It may be ignored if `run.is_forced`, or if it only lists violated constraints that a saved value may keep.
 
     Args:
         loaded: The names of the fields that the value has, and that fit their types.
@@ -157,9 +157,9 @@ def _misfit_for(first: Mapping[str, Any], fields: Sequence[Field]) -> Misfit:
 
 
 def set_fields(made: object, fields: Sequence[Field], given: Mapping[str, Any], run: Run) -> None:
-    """Assign the loaded fields that the constructor does not take.
+    """Assign the loaded fields that the constructor does not take to the new object `made`.
 
-    In a verbatim or forced run, also restore the fields that the constructor has changed.
+    If `run.is_verbatim` or `run.is_forced`, also restore the fields that the constructor has changed.
     """
     for field in fields:
         if field.name in given and (field.keyword is None or run.is_verbatim or run.is_forced):

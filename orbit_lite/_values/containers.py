@@ -210,7 +210,10 @@ def _load_key(keys: Converter, name: str, run: Run, note: dict[str, Any]) -> Any
 
 
 def _as_json(keys: Converter, text: str, notes: list[Any], run: Run) -> tuple[Any, ...]:
-    """Try to read a member's name as the JSON of a map's key. Return `(key,)`, or `()` if it is no such JSON."""
+    """Parse a JSON object's key as JSON text, and convert it to a key of the Python mapping.
+
+    Return `(key,)`, or `()` if the text is not the JSON of such a key.
+    """
     try:
         parsed = parse_strictly(text)
     except ValueError:

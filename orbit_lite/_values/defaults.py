@@ -97,7 +97,7 @@ def _assignments(module: Any) -> dict[tuple[str, str], list[ast.expr]]:
 
 
 def _makers(value: Any) -> Iterator[str]:
-    """Yield the names that may appear where this value is written as a literal, such as `Decimal` and `Color.RED`."""
+    """Yield the names that source code may use to write this value as a literal, such as `Decimal` or `Color.RED`."""
     cls: type = type(value)
     if not computed_fields(cls):
         yield f"{cls.__name__}.{value.name}" if isinstance(value, Enum) else cls.__name__
@@ -116,7 +116,7 @@ def _is_literal(node: ast.AST, makers: set[str]) -> bool:
 
 
 def may_generate(cls: type) -> bool:
-    """Return whether making an object runs code of the user's that may replace a default."""
+    """Return whether constructing this class runs user code, such as a validator, that may replace a default."""
     return (
         any(hooks_of(cls))
         or any(attribute.converter for attribute in getattr(cls, "__attrs_attrs__", ()))

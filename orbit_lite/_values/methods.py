@@ -189,7 +189,10 @@ class Method:
         return tuple(taken)
 
     def stamps(self, args: Sequence[Json]) -> list[str]:
-        """Return the stamps to save beside these arguments, or an empty list if all are plain JSON."""
+        """Return a stamp (a record of which classes wrote a value) to save beside each of these arguments.
+
+        Return an empty list if all arguments are plain JSON.
+        """
         pairs = zip(args, self.forms(len(args)), strict=True)
         stamps = [
             "" if form is None or form.plain else form.stamp_input(arg, is_argument=True) for arg, (_, form) in pairs
@@ -197,13 +200,15 @@ class Method:
         return stamps if any(stamps) else []
 
     def forms(self, count: int) -> Sequence[tuple[str, Form | None]]:
-        """Return the parameter's name and `Form` for each of `count` positional arguments."""
+        """Return the parameter's name and converter (`Form`) for each of `count` positional arguments."""
         if not self.takes:
             return [("", None)] * count
         return self.takes[:count] + self.takes[-1:] * (count - len(self.takes))
 
     def write_result(self, result: object, give: Callable[[object, str], _Result]) -> _Result:
-        """Convert the method's result to JSON, and return `give(json, "the result")`.
+        """Convert the method's result to a JSON value, pass it to the function `give`, and return `give`'s result.
+
+        `give` also gets "the result", as the value's name for error messages.
 
         Raises:
             InvocationFailed: The result cannot be written as JSON.
@@ -249,7 +254,7 @@ def _may_wait(function: Callable[..., Any]) -> bool:
 
 
 def instructions(code: CodeType) -> Iterator[tuple[str, Any]]:
-    """Yield the operation and the argument of each instruction."""
+    """Yield the operation's name and the argument of each bytecode instruction in `code`."""
     return ((instruction.opname, instruction.argval) for instruction in disassemble(code))
 
 

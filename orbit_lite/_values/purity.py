@@ -116,7 +116,7 @@ def _is_simple(value: Any) -> bool:
 
 
 def _runs_code(cls: type, attributes: set[str]) -> bool:
-    """Return whether an operator or one of these attributes may change an object of the class."""
+    """Return whether applying an operator to an object of this class, or reading one of `attributes`, may change it."""
     if cls is defaultdict or codec_of(cls) is not None:  # reading creates their missing items or fields
         return True
     if not is_record(cls):

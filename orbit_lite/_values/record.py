@@ -52,7 +52,10 @@ def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
 
 
 def with_stamp(data: bytes, stamp: str) -> bytes:
-    """Hide a stamp in the object with which the JSON begins. Without a stamp or such an object, change nothing."""
+    """Hide a stamp (a record of which classes wrote the value) in the first object of this JSON text.
+
+    If the stamp is empty, or the text does not begin with an object, return the text unchanged.
+    """
     if not (stamp and (found := _FIRST_NAME.match(data))):
         return data
     return b'%b"$%b",%b' % (found[0], stamp.encode(), data[found.start(1) :])

@@ -91,7 +91,7 @@ def of_enum(cls: type[Enum]) -> Converter:
 
 
 def of_literal(annotation: Any) -> Converter:
-    """Return the converter of a `Literal`."""
+    """Return the converter between the values of a `Literal` annotation and JSON."""
     choices = [(arg, _written(arg) if isinstance(arg, Enum) else arg) for arg in get_args(annotation)]
     if any(isinstance(arg, bytes) for arg, _ in choices):
         raise ConfigurationError(f"no JSON stands for {annotation}")

@@ -91,8 +91,8 @@ def snapshot_of(value: object, most: int) -> Snapshot | None:
 def _readers(cls: Any, objects: list[Any]) -> tuple[list[Callable[[Any], Any]], list[_Reader]]:
     """Return two lists of functions with which a snapshot inspects objects of class `cls`.
 
-    The first functions each return a shape of one object, such as its length. The second each return a column of parts
-    of all `objects`, such as one field.
+    Each function in the first list takes one object, and returns a property to compare, such as its length. Each
+    function in the second list returns nested values from all `objects`, such as the values of one field.
     """
     items = partial(chain.from_iterable, objects)
     if cls in _MAPS:

@@ -77,7 +77,7 @@ def of_text(cls: type) -> Converter:
 
 
 def _clock_note(value: datetime | time, run: Run) -> dict[str, Any]:
-    """Return the zone's name and the `fold` of a time, as a note. Its ISO text has only an offset from UTC."""
+    """Return the details of a time that its ISO text lacks: its zone's name, and its `fold`."""
     note: dict[str, Any] = {"fold": 1} if value.fold else {}
     zone = value.tzinfo
     if isinstance(zone, timezone):

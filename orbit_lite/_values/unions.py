@@ -103,7 +103,10 @@ def tag_of(member: Any) -> str | None:
 
 
 def _distance(cls: type, member: type | None) -> float:
-    """Rank a union's member for a value of class `cls`: its position in the MRO. A literal ranks right after `cls`."""
+    """Return how far the union member `member` is from a value's class `cls`: the member's position in the MRO.
+
+    A `Literal` member, passed as None, ranks right after `cls` itself.
+    """
     if member is None:
         return 0.5
     return cls.__mro__.index(member) if member in cls.__mro__ else len(cls.__mro__)

@@ -51,7 +51,7 @@ def allowed_version(name: str, newest: int, release: str | None) -> int:
 
 
 def past_release(what: str, release: str | None) -> ConfigurationError:
-    """Return the error for data that the release in `compatible_with` cannot read any more."""
+    """Return the error for stored data whose format is already too new for the release in `compatible_with`."""
     return ConfigurationError(
         f"compatible_with={release}: {what} already has a format that release {release} cannot read, so there is no "
         "way back to it. Name a later release, or remove the setting"

@@ -64,7 +64,7 @@ STREAM_GRACE: Final = 2.0
 
 
 def outcome_problem(result: str) -> str:
-    """Return why the cluster cannot keep this result of a transaction, or an empty text."""
+    """Return why the cluster cannot save this result of a transaction, or an empty string if it can."""
     return _past(_bytes([result]), LARGEST_OUTCOME, "bytes in the result of a transaction with an id")
 
 
@@ -83,7 +83,7 @@ def rows_problem(rows: int, size: int) -> str:
 
 
 def change_problem(change: Change) -> str:
-    """Return why the store cannot take the rows or the index keys of a change, or an empty text."""
+    """Return why the store cannot accept the rows or the index keys of a change, or an empty string if it can."""
     for name, key, _, _ in change.index_keys:
         if not 0 < len(name) <= LONGEST_NAME:
             return f"the name of an index has {len(name):,} characters, and needs 1 to {LONGEST_NAME}"
@@ -121,7 +121,10 @@ def rows_in(changes: Iterable[Change]) -> tuple[int, int]:
 
 
 def extent_of(change: Change) -> Extent:
-    """Return the counts and sizes of a change that the limits apply to. Reuse those that its sender has measured."""
+    """Return the counts and sizes of a change that the limits apply to.
+
+    If the node that sent the change has measured them already, reuse its figures.
+    """
     if change.carried:
         return change.carried.extent
     size = len(change.state or b"") if change.version != change.read else 0

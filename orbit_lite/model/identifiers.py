@@ -103,12 +103,15 @@ class NodeId(_Hashed):  # noqa: PLW1641  # see `_hashed`
 
     @classmethod
     def new(cls, key: str, namespace: str = DEFAULT_NAMESPACE) -> NodeId:
-        """Return a node id, with the arguments in the specification's order."""
+        """Return the node id with this key and namespace, which come in the order of Orbit-RS's specification."""
         return cls(key, namespace)
 
     @classmethod
     def normalized(cls, key: str, namespace: str) -> NodeId:
-        """Return the node id for parts from an Orbit-RS node, which may leave the text form's parentheses in them."""
+        """Return the node id for a key and a namespace from an Orbit-RS node, without stray parentheses.
+
+        Orbit-RS may leave the parentheses of the text form `(namespace:key)` in them.
+        """
         return cls(key.rstrip(")"), namespace.lstrip("("))
 
     @classmethod

@@ -73,7 +73,10 @@ class HeldOutside(Held):
 
 
 def outside_problem(actor: AddressableReference, node_id: NodeId) -> str:
-    """Return why an actor of a partner or of Orbit-RS cannot commit with this cluster, and what to do."""
+    """Return the error text for a transaction or workflow step that calls an actor outside this cluster.
+
+    The text also says what to do instead.
+    """
     return (
         f"{quote(str(actor))} lives on {node_id}, outside this cluster, so its method can be neither a "
         "step nor a call in a transaction. Give the step a function that makes the call (to another orbit-lite "

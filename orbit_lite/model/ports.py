@@ -55,8 +55,8 @@ class Homes(ActorResolver, Protocol):
     def epoch_of(self, reference: AddressableReference) -> int | None:
         """Return the epoch under which this node may run the actor now, or None when it may not.
 
-        The epoch grows with each new home of the actor. 0: the cluster has no agreement on homes, so another node may
-        run the actor for a moment, too.
+        The epoch grows each time that the actor is placed on a node. Epoch 0 means that the cluster has no consensus on
+        placement, so another node may briefly run the actor, too.
         """
         ...
 

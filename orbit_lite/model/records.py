@@ -289,7 +289,10 @@ class Records(Protocol):
 
     @property
     def index(self) -> int:
-        """A log index below that of any later abort, for the `ChangeSet.begun` of a new transaction. It may lag."""
+        """The log index to use as `ChangeSet.begun` for a transaction that begins now.
+
+        It may lag behind the log, but every later abort has a higher index.
+        """
         ...
 
     @property
@@ -417,7 +420,9 @@ class Records(Protocol):
         ...
 
     async def _types_after(self, addressable_type: str, actors: int) -> Sequence[str]:
-        """Return the types of the next `actors` saved actors whose types sort after this type, in order.
+        """List up to `actors` saved actors whose types sort after `addressable_type`, and return their types.
+
+        The types are sorted, and each appears once.
 
         An empty name starts at the first type.
         """

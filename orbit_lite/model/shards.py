@@ -55,7 +55,10 @@ def shard_tags(ports: Sequence[int]) -> dict[str, str]:
 
 
 def read_ports(tags: Mapping[str, str]) -> tuple[int, ...]:
-    """Return the ports in a node's tags; none for a node with one shard. Raises ParseError."""
+    """Return the ports of a node's shards, from shard 1 on, as its tags announce them. Raises ParseError.
+
+    The tuple is empty for a node with one shard.
+    """
     if (text := tags.get(_TAG)) is None:
         return ()
     ports = tuple(map(int, text.split(","))) if _PORTS.fullmatch(text) else ()

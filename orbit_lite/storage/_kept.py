@@ -102,7 +102,10 @@ def drop_some(transaction: Transaction, before: int) -> None:
 
 
 def _fitting(connection: sqlite3.Connection, first: int, last: int, max_bytes: int) -> tuple[int, int]:
-    """Return the index at which the entries from `first` on reach `max_bytes`, at most `last`, and their bytes."""
+    """Measure the log entries from `first` on, until they reach `max_bytes` or the index `last`.
+
+    Return the index of the last entry that was measured, and the total bytes.
+    """
     [(lengths,)] = connection.execute(_LENGTHS, (first, last)).fetchall()
     size = 0
     for index, length in enumerate(lengths.split(b",") if lengths else (), first):

@@ -1,4 +1,4 @@
-"""The old forms of `orbit_lite.storage`."""
+"""Keeps the old forms of functions in `orbit_lite.storage` working, for programs written against earlier releases."""
 
 from __future__ import annotations
 

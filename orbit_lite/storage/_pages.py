@@ -274,7 +274,7 @@ def _has_shape(row: Row, shape: tuple[type | tuple[type, ...], ...]) -> bool:
 
 
 def _free_bytes(page: bytes, at: int) -> int:
-    """Return the bytes in a page's free blocks, which are linked in ascending order."""
+    """Return the total size of a SQLite page's free blocks, whose linked list ascends from offset `at`."""
     total = 0
     while 0 < at <= len(page) - 4:
         following, size = struct.unpack_from(">HH", page, at)

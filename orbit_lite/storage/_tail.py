@@ -109,7 +109,7 @@ class Tail:
         return True
 
     def restart(self) -> None:
-        """Begin again at the first byte, since the database now has all writes."""
+        """Continue writing at the tail file's first byte, because the database now has all earlier writes."""
         self.rows, self.used = [], 0
 
     def wipe(self) -> None:

@@ -85,7 +85,7 @@ def install(transaction: Transaction, meta: SnapshotMeta) -> bool:
 
 
 def put_snapshot(transaction: Transaction, held: Held) -> None:
-    """Make `held`, whose pieces are already stored, the store's snapshot, and delete the old snapshot."""
+    """Make `held` the store's current snapshot, and delete the old snapshot. The bytes of `held` are already stored."""
     state = transaction.state
     if state.snapshot is not None:
         snapshots.drop(transaction.connection, state.snapshot.number)

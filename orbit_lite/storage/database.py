@@ -304,7 +304,10 @@ class Database:
         self._wipe_tail()
 
     def _add_tail(self) -> None:
-        """Add a tail file for fast appends. Release 0.2.0 then refuses the store. Raises as `transaction` does."""
+        """Add the tail file, in which appends are faster than in SQLite. Release 0.2.0 then refuses the store.
+
+        Raises as `transaction` does.
+        """
         with self.transaction() as transaction:
             transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
             self._tail = Tail(self.folder / TAIL, [])
@@ -350,7 +353,10 @@ class Database:
                 transaction.state = state
 
     def _note(self, state: State, digest: bytes) -> None:
-        """Adopt a state that has become durable, and write its high-water mark, which `settle` syncs later."""
+        """Make a newly durable state the store's current state, and write its number to the high-water mark.
+
+        `settle` syncs the high-water mark later.
+        """
         self._is_settled = False
         self._mark.note(state.number, state.store_id, digest)
         self.state, self._digest = state, digest

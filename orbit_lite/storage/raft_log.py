@@ -142,9 +142,10 @@ class SqliteLogStore:
         return self._database.state.lives is None
 
     def _leave_first_release(self) -> None:
-        """Upgrade the store's format, so that release f0ac31c refuses it.
+        """Upgrade the store's format, so that the first release (f0ac31c) refuses it.
 
-        Incarnations are counted only from the next opening, because peers know the present one without a number.
+        The new format counts each opening of the store as an incarnation. Counting begins only with the next opening,
+        because the peers know the present incarnation without a number.
         """
         with self._database.transaction() as transaction:
             transaction.connection.execute("PRAGMA user_version=2").fetchall()
@@ -235,7 +236,10 @@ class SqliteLogStore:
         draft.digest.update(data)
 
     def _begin_draft(self) -> None:
-        """Reserve a number for the draft's rows, which mean nothing until the state refers to it."""
+        """Begin writing a new snapshot (the draft): reserve the number under which its rows are stored.
+
+        The rows have no effect until the store's state refers to that number.
+        """
         with self._database.transaction() as transaction:
             if self._draft is not None:
                 snapshots.drop(transaction.connection, self._draft.number)
@@ -245,10 +249,11 @@ class SqliteLogStore:
 
     @old_calls.write_snapshot
     def write_snapshot(self, meta: SnapshotMeta, *, first_index: int) -> None:
-        """Replace the older snapshot with the draft, and drop the log before first_index.
+        """Make the newly written snapshot (the draft) the current snapshot, and drop the log before `first_index`.
 
-        A stored snapshot that reaches as far is kept instead. Raises StoreFailed. Raises InternalError, and changes
-        nothing, when the draft is not what meta describes or first_index would leave a gap after the snapshot.
+        If the stored snapshot covers at least as many entries, it is kept instead. Raises StoreFailed. Raises
+        InternalError, and changes nothing, when the draft is not what `meta` describes or `first_index` would leave a
+        gap after the snapshot.
         """
         self._put_draft(meta, first_index, changes.drop_before)
 
@@ -274,7 +279,7 @@ class SqliteLogStore:
         return self._database.state.base + 1
 
     def _write_snapshot_keeping(self, meta: SnapshotMeta, *, first_index: int) -> None:
-        """Replace the older snapshot with the draft, but keep the entries before `first_index` for other members.
+        """Make the newly written snapshot current, but keep the entries before `first_index` for other members.
 
         This and the next three methods implement `KeepingStore`.
         """

@@ -162,7 +162,10 @@ def _plan(
 
 
 def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
-    """Rewrite the store's content from `stored` to `begin`, the new cluster's. Only memberships and the end differ."""
+    """Replace a Raft store's content, `stored`, with `begin`, the initial content of a new cluster.
+
+    The two differ only in their memberships and at the end of the log.
+    """
     state = transaction.state
     if state.incoming is not None:
         snapshots.drop(transaction.connection, state.incoming.number)

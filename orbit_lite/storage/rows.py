@@ -195,7 +195,10 @@ def dump_state(state: State) -> bytes:
 
 
 def _dump_rare(state: State) -> tuple[bytes, bytes]:
-    """Encode the rarely changing parts of a state. Return the JSON of the vote, and the end of the state's object."""
+    """Encode the rarely changing fields of a Raft store's state.
+
+    Return two pieces of JSON: the vote, and the other such fields up to the closing brace.
+    """
     vote = state.hard_state.vote
     rest = {
         "snapshot": _dump_held(state.snapshot),

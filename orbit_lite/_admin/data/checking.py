@@ -219,7 +219,7 @@ class Check:
         self._try(subject, lambda: form and form.load(parse_result(text), name, stamp=stamp))
 
     def _check_by_stamp(self, subject: str, text: str, stamp: str) -> None:
-        """Check a signal or a transaction's outcome against the class that its stamp names.
+        """Check a saved signal or transaction result against the class that its stamp names.
 
         The stamp is a saved hint at the value's type. There is no better source: only the code that reads such a
         value declares its type.
@@ -312,7 +312,10 @@ class Check:
             replay.close()
 
     async def _check_data(self, subject: str, replay: Replay) -> None:
-        """Report the steps whose data the new code changes, in a run that does not pause at once."""
+        """Replay an open workflow run, and report the saved steps for which the new code passes different data.
+
+        This is for a run that would not pause at once under the new code.
+        """
         mismatch, is_reached = await foretell(replay)
         if mismatch is not None:
             when = "when" if is_reached else "if"

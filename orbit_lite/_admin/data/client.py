@@ -143,7 +143,10 @@ class _Reader:
         return piece
 
     def close(self) -> None:
-        """Close the file once no thread reads it. That thread could read the next file with this descriptor."""
+        """Close the file as soon as no thread is reading it.
+
+        If it were closed earlier, another file could reuse its descriptor, and the thread would read that file.
+        """
         if self._last is None:
             self._source.close()
         else:

@@ -141,9 +141,10 @@ def _set_aside(old: _Side, new: _Side, run: RunRow) -> None:
 
 
 async def _skip_times_while_open(new: _Side, run: RunRow) -> None:
-    """Record a moved open run as the new schedule's last run, so that the schedule skips its times until the run ends.
+    """Record a moved, unfinished workflow run as the last run of the new schedule.
 
-    Do nothing if the schedule's last run is open, too.
+    The schedule then starts no further run until this run ends. Do nothing if the schedule's own last run is
+    unfinished, too.
     """
     schedule = await new.rows.schedule(run.method)
     if schedule:

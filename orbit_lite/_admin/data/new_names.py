@@ -55,9 +55,9 @@ class NewNames:
                 self.has_unfinished_children |= step.child is not None and step.status is not StepState.COMPLETED
 
     def paused_users(self, part: Change) -> Iterator[str]:
-        """Yield the ids of an actor's paused runs that have used the renamed job, and need no operator to resume.
+        """Yield the ids of an actor's paused workflow runs that have used the renamed job, and are safe to resume.
 
-        For those runs, `resume` only tries their code again.
+        Resuming such a run only tries its code again, so it needs no decision by an operator.
         """
         for data in part.spaces[RUNS].rows.values() if self._users and RUNS in part.spaces else ():
             run = RunRow.read(cast(bytes, data))
@@ -126,5 +126,8 @@ def _step_name(kind: StepKind, job: str) -> str:
 
 
 def _is_step_of(step: StepRow, job: str) -> bool:
-    """Return whether a step has launched or run this job. Such a step has no target, and a job's name has a dot."""
+    """Return whether a workflow step has launched or run this job.
+
+    Such a step has no target actor, and only a name with a dot can be a job's name.
+    """
     return step.is_work and "." in job and not step.target and step.name == _step_name(step.kind, job)

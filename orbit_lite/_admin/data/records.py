@@ -106,7 +106,7 @@ class RecordsAdministration:
         return [(actor_from_text(name), _recorded(call)) for name, call in calls if call.method == WORKFLOW]
 
     async def _count_paused(self, limit: int) -> int:
-        """Return how many of the first `limit` parked calls stand for paused runs."""
+        """Count the paused workflow runs among the first `limit` scheduled calls that are no longer retried."""
         return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
 
     async def _count_failed(self, limit: int) -> int:
@@ -119,7 +119,7 @@ class RecordsAdministration:
         return sum(flag[0] == "expire" and flag[2] > self._journal.now() for flag in flags)
 
     async def _types_with_due_runs(self) -> set[str]:
-        """Return the actor types whose open runs the next scheduled calls will wake or recover."""
+        """Return the actor types whose workflow runs the earliest scheduled calls will wake or recover."""
         calls, _ = await self._store.read(lambda state: state.calls_after((1, 0), PAGE_ITEMS))
         return {
             actor_from_text(actor).addressable_type

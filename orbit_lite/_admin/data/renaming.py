@@ -134,9 +134,9 @@ class Rename:
             )
 
     async def _plan_merges(self, targets: Sequence[AddressableReference]) -> list[AddressableReference]:
-        """Plan a merge for each target, an actor that has saved data under the new name already.
+        """Plan to merge an old actor into each of `targets`, the actors that already exist under the new name.
 
-        Return the targets into which the old actor cannot be merged.
+        Return the targets for which no merge is possible.
         """
         merges = [ScheduleMerge(self._editor, AddressableReference(self._old, new.key), new) for new in targets]
         are_possible = await asyncio.gather(*(merge.is_possible() for merge in merges))
@@ -295,10 +295,10 @@ class Rename:
                     yield _Reference(self._renamed(part.actor), None, key, space)
 
     async def _move_references(self, session: Session, references: Sequence[_Reference]) -> int:
-        """Put the new name into these scheduled calls and rows. Return how many calls have moved.
+        """Put the new type name into these scheduled calls and rows. Return how many calls have moved.
 
-        A moved call gets a new number. So the commit includes the call's target, which keeps an attempt that is under
-        way from taking effect in addition to the new call.
+        A moved call gets a new number, so an attempt under its old number could take effect in addition to the new
+        call. To prevent that, the commit also includes the call's target.
         """
         owners = [self._renamed(one.owner) for one in references]
         others = [actor for one in references if one.call for actor in (one.owner, self._renamed(one.call.target))]
@@ -353,7 +353,10 @@ class Rename:
         return list(edits.values())
 
     async def _new_row(self, reference: _Reference) -> bytes | None:
-        """Return a reference's rewritten row, or None if it is a call or no longer has the old name."""
+        """Return the row that `reference` points to, rewritten with the new type name.
+
+        Return None if `reference` is a scheduled call, or if the row no longer has the old name.
+        """
         if reference.call is not None:
             return None
         question = partial(GetRows, space=reference.space, keys=[reference.run])

@@ -125,9 +125,9 @@ class Runs(lite.RunsBase):
         return lite.ListRunsResponse(await asyncio.gather(*(self._as_of_now(*one) for one in found)), cursor)
 
     async def _as_of_now(self, actor: AddressableReference, run: RunRow) -> lite.Run:
-        """Convert a saved run to its message, with the problem that currently keeps it waiting, if any.
+        """Convert a saved workflow run to its protobuf message, with the current reason why it waits, if any.
 
-        Only a running run's node knows whether its step waits for a thread, so this asks that node.
+        For a running run, this asks the run's node, because only that node knows whether a step waits for a thread.
         """
         shown = _run(actor, run)
         missing = "" if run.status in ENDED else self._missing.problem_of_type(actor.addressable_type)

@@ -137,7 +137,7 @@ class _Cluster:
 
     @property
     def has_quorum(self) -> bool:
-        """Whether enough voters take part to save anything."""
+        """Whether a majority of the voters takes part in consensus, so that the cluster can commit."""
         return sum(map(self.takes_part, self.voters)) > len(self.voters) // 2
 
     def takes_part(self, name: str) -> bool:
@@ -179,7 +179,7 @@ def examine(patients: Sequence[Patient]) -> list[Finding]:
 
 
 def _worst(cluster: _Cluster, check: str) -> str:
-    """Return the worst measurement behind a check that found nothing, in parentheses; "" if there is none."""
+    """Return the worst measurement of a check that has passed, such as " (lag up to 1.2 ms)"; "" if there is none."""
     nodes = [found for _, found in cluster.examined]
     contacts = [contact for found in nodes for contact in found.contacts if contact.round_trip]
     name, values = {

@@ -18,7 +18,9 @@ _log = logging.getLogger("orbit_lite.web.connection")
 
 
 class Connection(H11Protocol):
-    """uvicorn's HTTP/1.1 protocol with a deadline for each request. uvicorn's timer stops at a request's first byte.
+    """An HTTP/1.1 connection of uvicorn's, with a deadline by which each request must arrive.
+
+    uvicorn's own timer is not enough, because it stops at a request's first byte.
 
     Args:
         most: the port's connection limit. A connection beyond it evicts the connection that has waited longest for a

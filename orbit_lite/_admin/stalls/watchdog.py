@@ -153,7 +153,10 @@ class Watchdog:
             self.on_limit()
 
     def _sleep(self) -> float | None:
-        """Sleep until the next check. Return the seconds in which the loop could have run, or None to stop."""
+        """Sleep until the next check. Return for how many seconds the event loop could have run meanwhile.
+
+        Return None if the watchdog must stop.
+        """
         with suppress(OSError):  # the loop's thread has ended
             began, used, collections = time.monotonic(), self._cpu_time(), _collections()
             if self._is_closed.wait(_TICK) or self._loop.is_closed():
@@ -165,7 +168,10 @@ class Watchdog:
         return None
 
     def _look(self) -> Culprit | None:
-        """Return the code that blocks the loop. Return None if nothing does, or another node's actor does."""
+        """Return the code that blocks the event loop, or None if the loop is not blocked.
+
+        Also return None if the code is an actor of another node that shares the loop.
+        """
         if time.monotonic() - self._beaten < 1.25 * _TICK or not self._loop.is_running():
             return None
         culprit = None

@@ -66,5 +66,8 @@ def _is_waiting_flag(call: LaterCall) -> bool:
 
 
 def is_waiting_work(scheduled: RecordedCall) -> bool:
-    """Return whether to show a scheduled call as waiting work. Deleting an ended run counts only if it fails."""
+    """Return whether to show a scheduled call to operators as waiting work.
+
+    Every call counts, except the call that deletes an expired workflow run. That call counts only once it has failed.
+    """
     return purpose_of(scheduled.call) != _PURPOSES["expire"] or scheduled.at is None or scheduled.attempts > 0

@@ -16,7 +16,10 @@ WRITES_PER_ROW: Final = 64
 
 @dataclass(slots=True)
 class Author:
-    """Chooses the row of the table `journals` for each entry of one journal. Its fields are numbers of entries."""
+    """Chooses which row of the table `journals` records each entry that one journal writes.
+
+    Its fields hold the sequence numbers of entries.
+    """
 
     #: The first entry of the present row.
     first: int = 0
@@ -26,10 +29,10 @@ class Author:
     written: int = 0
 
     def name_for(self, journal: str, number: int) -> str:
-        """Return the name of the row under which to send the entry with this number.
+        """Return the name of the row in the table `journals` that records the entry with this sequence number.
 
-        An abandoned entry may still arrive, and only a later entry in the same row keeps it from taking effect. So the
-        row changes only after an entry that is known to be written.
+        An abandoned entry may still reach the database, and only a later entry in the same row keeps it from taking
+        effect. So the journal moves to a new row only if its last entry is known to be written.
         """
         if number > self.sent:
             if self.written == self.sent and number - self.first >= WRITES_PER_ROW:

@@ -130,7 +130,7 @@ class Connection:
         return await self._submit(statement, values, is_optional=False)
 
     async def attempt(self, statement: str, /, **values: object) -> list[Any]:
-        """Run an optional statement, as `run` does. The server's refusal does not mark the connection as failed."""
+        """Run a statement as `run` does, but do not count the connection as failed if the server refuses it."""
         return await self._submit(statement, values, is_optional=True)
 
     async def _submit(self, statement: str, values: Mapping[str, object], *, is_optional: bool) -> list[Any]:
@@ -216,7 +216,7 @@ class Connection:
             self._fail(error)
 
     def _end_predecessor(self, driver: Driver) -> None:
-        """End the last session that this connection had with the server. Raises StateUnavailable if it stays."""
+        """End this connection's previous session on the server. Raises StateUnavailable if that session remains."""
         if (backend := driver.backend()) is None:
             return
         earlier = self._backends.get(backend.server)
@@ -368,7 +368,10 @@ def _send_cancel(
 
 
 def _await_end(sock: socket.socket) -> None:
-    """Hang up, and wait briefly for the server to do the same. Until then the session counts towards its limits."""
+    """Hang up, and wait briefly for the server to do the same.
+
+    Until the server hangs up, the session counts towards the server's limits on connections.
+    """
     deadline = time.monotonic() + _PARTING
     with suppress(OSError):
         sock.settimeout(_PARTING)

@@ -192,7 +192,9 @@ class Database:
         return max(self.reader.last_outage, self.writer.last_outage)
 
     async def read_clock(self, columns: str = "1", renewals: Sequence[Write] = (), **values: object) -> list[Any]:
-        """Read the database's clock into `now_ms`, and advance it if that is due. Raises OrbitError.
+        """Read the database's clock, to update the estimate `now_ms`. Raises OrbitError.
+
+        If it is due, also advance the time that is saved in the database.
 
         Args:
             columns: SQL for further columns to select from the table `store`.
@@ -257,7 +259,7 @@ class Database:
             return found
 
     async def _calls(self, query: str, at_ms: int, number: int, limit: int) -> list[Row]:
-        """Return up to `limit` scheduled calls after a time and a number, by one of the queries in CALL_PAGES."""
+        """Return up to `limit` scheduled calls that sort after (`at_ms`, `number`). `query` is one of CALL_PAGES."""
         calls: list[Row] = []
         statement = limited(query, "at_ms, id", "body")
         while True:
@@ -293,7 +295,7 @@ class Database:
                 found[SCANS, group] = list(hits)
 
     async def _read(self, query: str, values: Mapping[str, object], count: int, large: str | None) -> Reply:
-        """Run a query, and limit the size of its reply unless it asks for little.
+        """Run a query. If it asks for more than a few keys, limit the size of its reply.
 
         Args:
             count: How many keys or groups of scans the query asks for. Its first column, `wanted`, tells them apart.

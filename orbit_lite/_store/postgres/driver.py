@@ -182,7 +182,7 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         return bool(known["transaction_read_only"] == "off")
 
     def backend(self) -> Backend | None:
-        """Return the server process of this session, or None behind a pooler, which only makes up a pid."""
+        """Return the server process of this session. Return None behind a connection pooler, whose pid is made up."""
         server, [(pid, seen)] = self.transact(_BACKEND, {})
         is_own = server.start and pid == int.from_bytes((self._backend_key_data or b"")[:4])
         return Backend(server.start, pid, seen) if is_own else None

@@ -125,7 +125,9 @@ def is_upkeep(method: str, arguments: str) -> bool:
 
 
 def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, int]) -> Iterator[_Changed]:
-    """Yield (table, id, row) for each change except those of records and index entries. A row of None is deleted.
+    """Convert changes to database rows, and yield each as (table, id, row). A row of None is to be deleted.
+
+    Changes of actors' records and of index entries are left out.
 
     Args:
         index: The index of the entry that makes the changes.
@@ -154,7 +156,10 @@ def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, in
 
 
 def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[bytes]) -> Iterator[tuple[str, int]]:
-    """Yield (actor, epoch) for each activation whose version differs from the stored one in a refused transaction."""
+    """Yield (actor, epoch) for each activation in a refused transaction that is out of step with the database.
+
+    Such an activation has the record's epoch, but its change builds on another version than the stored version.
+    """
 
     def differs(change: Change) -> bool:
         # A step's receipt holds no lock, and tries again.
@@ -175,7 +180,10 @@ def _written(writes: Writes, table: Table) -> Iterator[Row]:
 
 
 def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
-    """Return the verb and the row that update a checked row, without sending back a large value that is unchanged."""
+    """Return the cheapest write that turns the row `stored` into `row`, as (kind of write, values).
+
+    A large value that has not changed is not sent to the database again.
+    """
     if isinstance(stored, RecordRow) and isinstance(row, RecordRow):
         if row.version == stored.version and row.state == stored.state:
             return "amend", row
@@ -188,10 +196,11 @@ def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
 
 
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
-    """Guess the record on which a change builds, or return None if the record has to be read.
+    """Guess the stored record on which a change builds, to save a read. Return None if the record has to be read.
 
-    Rows are counted before the statement runs. So a record with spaces is guessed only if this node has seen exactly
-    that version, whose commit may otherwise still be under way.
+    For an actor with rows, guess only if this node has seen exactly that version of the record. Otherwise the commit of
+    that version may still be under way, and the actor's rows, which are counted before the statement runs, would be
+    miscounted.
     """
     if not change.read or (seen.is_plain(change.stored_actor) and not change.stored_keys and not change.spaces):
         return _PLAIN_RECORD
@@ -217,7 +226,9 @@ class _Indexes(IndexEntries):
 
 
 class Excerpt:
-    """The few rows of the database that one entry or query needs, presented as `Tables` to the rules.
+    """A local copy of the few database rows that one log entry or query needs.
+
+    It implements `Tables`, so that the rules of a commit can read those rows without I/O.
 
     Args:
         now_ms: The database's clock.
@@ -248,9 +259,9 @@ class Excerpt:
         self.claimed_records: dict[str, Life | None] = {}
 
     def state(self) -> RecordsState:
-        """Return a `RecordsState` that reads from this excerpt, and clear `missing`.
+        """Return a `RecordsState` that reads the rows in this excerpt, and reset the set of `missing` rows.
 
-        Its parts refer to it and to the excerpt only weakly, so the caller must keep both.
+        The state's helper objects hold only weak references to the state and the excerpt, so the caller must keep both.
         """
         self.missing = set()
         head = Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST)
@@ -306,7 +317,7 @@ class Excerpt:
                 self.found[_CALL_NAMED, key] = ()
 
     def apply(self, entry: Entry, last_number: int) -> tuple[bytes, Writes | None]:
-        """Run the rules on an entry. The outcome is valid only if no rows are `missing` afterwards.
+        """Apply a log entry to the rows in this excerpt. The outcome is valid only if no rows are `missing` afterwards.
 
         Args:
             last_number: New scheduled calls get the numbers after this number.
@@ -357,7 +368,10 @@ class Excerpt:
         return reply, {step: sorted(rows, key=itemgetter(0)) for step, rows in writes.items()}
 
     def _ask_for_whole_commits(self, entry: Entry) -> None:
-        """Mark all records of a commit as missing if any is. The rules stop at the first, and would ask one by one."""
+        """If any record that a commit needs is not loaded yet, add all of the commit's unloaded records to `missing`.
+
+        The commit's checks stop at the first missing record, so the records would otherwise be loaded one at a time.
+        """
         for commit in entry.commits:
             lookups = {(_BY_ID[self._records], key_of(change.stored_actor)) for change in commit.changes}
             if not self.missing.isdisjoint(lookups):
@@ -381,7 +395,10 @@ class Excerpt:
     def _changed_entries(
         self, recent: Recent, before: Mapping[bytes, RecordRow], index: int, span: int
     ) -> Iterator[_Changed]:
-        """Yield (table, id, row) for each changed index entry, and for the guard of each unique key that is taken."""
+        """Yield (table, id, row) for each changed index entry.
+
+        For each unique key that an actor takes, also yield its guard: the row by which racing nodes detect each other.
+        """
         taken = set[bytes]()
         for actor, packed in recent.index_keys.items():
             row = before.get(key_of(actor), _NO_RECORD)
@@ -395,7 +412,10 @@ class Excerpt:
             yield TRANSACTIONS, guard, (guard, index, span, None)
 
     def note_written(self, writes: Writes, seen: SeenRecords) -> None:
-        """Cache in `seen` the records that a committed entry has loaded or written, and its upkeep calls."""
+        """Cache in `seen` the records that a committed log entry has loaded or written.
+
+        Also cache the calls that workflow runs and queues have scheduled in it for their own upkeep.
+        """
         before = {row.id: row for row in cast("list[RecordRow]", writes.get(("check", self._records), []))}
         after = {row.id: row for row in cast("Iterator[RecordRow]", _written(writes, self._records))}
         for key, record in (before | after).items():
@@ -434,7 +454,10 @@ class Excerpt:
     # ------------------------------------------------------------ the owners of calls; see `presence`
 
     def _call_entries(self, recent: Recent, before: Mapping[int, Row]) -> dict[int, int]:
-        """Return, by number, the column `entry` for each scheduled call that is written. It encodes the owner."""
+        """Return the new value of the column `entry` for each written scheduled call, by the call's number.
+
+        That column encodes which node owns the call.
+        """
         by_name = {row[_NAME_ID]: row[1] for row in before.values()}
         entries = {}
         for number, stored in recent.calls.items():
@@ -448,7 +471,10 @@ class Excerpt:
         return entries
 
     def _executing_stranger(self, entry: int) -> int:
-        """Return the number of the live node of another cluster that owns a recovery call with this `entry`, or 0."""
+        """Return the number of the live node of another cluster that executes a workflow run, or 0 if there is none.
+
+        `entry` is the column `entry` of the scheduled call that would recover the run. It encodes the call's owner.
+        """
         executor = executor_of(entry)
         if not executor or executor in self._presence.members:
             return 0
@@ -456,7 +482,7 @@ class Excerpt:
         return executor if row is not None and row[1] > self._presence.alive_ms else 0
 
     def runs_of_strangers(self, actor: str) -> list[str]:
-        """Return the ids of the actor's runs that nodes of other clusters are executing."""
+        """Return the ids of the actor's workflow runs that nodes of other clusters are executing."""
         self.missing = set()
         recoveries = [row for row in self._rows(_RECOVERIES_OF, key_of(actor)) if self._executing_stranger(row[1])]
         return [json.loads(_stored_call(row)[1].arguments)[1] for row in recoveries]
@@ -464,9 +490,10 @@ class Excerpt:
     # ------------------------------------------------------------ unique keys
 
     def holders(self, index: str, key: bytes) -> list[str]:
-        """Return the stored actors that have or reserve a unique key, after reading the key's guard.
+        """Return the stored actors that have or reserve a key in a unique index.
 
-        The list may be cut, but then it has more actors than the entry changes.
+        This first reads the key's guard, the row by which nodes that race for the key detect each other. A long list
+        may be truncated, but it then still has more actors than the log entry changes.
         """
         index = index.removeprefix(reservations_of(""))
         self._guards.add(guard := guard_of(index, key))
@@ -478,7 +505,7 @@ class Excerpt:
     def lacking(self, prefix: str, names: Collection[str]) -> list[str]:
         """Return the stored actors of a type that lack any of these indexes.
 
-        The list may be cut, but then it has more actors than the entry changes.
+        A long list may be truncated, but it then still has more actors than the log entry changes.
         """
         return self._actors(scan_of_actors(ScanActors(prefix[:-1], list(names), with_records=False)))
 
@@ -563,9 +590,10 @@ class Excerpt:
         return iter(())
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
-        """Return at most `limit` actors with a state from `start` up to `end`, sorted.
+        """Return the sorted names of at most `limit` actors with a saved state, in the range from `start` up to `end`.
 
-        Long names with the same beginning are stored in the order of their digests, so this reads all of them or none.
+        The database orders long names with the same beginning by their digests. So if one such name is needed, this
+        reads all of them, and sorts them itself.
         """
         low, high, found = key_of(start)[:PLAIN], key_of(end)[:PLAIN] + b"\xff", list[str]()
         while rows := self._rows(_NAMES.format(SAVED[self.version]), (low, high, limit + 1)):

@@ -20,12 +20,12 @@ DIGEST: Final = 16
 
 @lru_cache(1024)
 def digest(name: str) -> bytes:
-    """Return the 16-byte hash that stands for the name of an index, or for a signature, in ids."""
+    """Return the 16-byte hash that stands for an index's name, or for a set of such names, in the ids of rows."""
     return hashlib.sha256(name.encode(errors="surrogatepass")).digest()[:DIGEST]
 
 
 def past(prefix: bytes) -> bytes:
-    """Return the exclusive end of the range of ids that begin with this digest, or with this id of a space."""
+    """Return the exclusive upper bound of the row ids that begin with `prefix`: a `digest`, or a row space's id."""
     return (int.from_bytes(prefix) + 1).to_bytes(DIGEST)
 
 
@@ -47,7 +47,8 @@ def digests(names: Iterable[str]) -> bytes:
 def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
     """Return an actor's index entries as PostgreSQL stores them, each as (stored name of the index, key).
 
-    Unlike in `entries_of`, only an actor without any keys has the empty signature, so its record can confirm that.
+    One entry is the actor's signature, which lists its indexes. Unlike in `entries_of`, the signature is empty only if
+    the actor has no keys at all, not even reserved keys. So the actor's record can confirm an empty signature.
     """
     entries = entries_of(actor, packed)
     if packed and (empty := (signatures_of(actor), b"")) in entries:  # all its keys are reserved
@@ -73,8 +74,8 @@ def all_entry_rows(actor: str, packed: bytes) -> list[tuple[bytes, bytes, bytes]
 
 
 def guard_of(index: str, key: bytes) -> bytes:
-    """Return the id of the row by which nodes that race for a unique key detect each other (the key's guard).
+    """Return the id of a unique key's guard: the row by which nodes that race for the key detect each other.
 
-    No text has such an id. A reservation of the key has the same guard.
+    The id is not valid UTF-8, so it never collides with an id that is text. Reserving the key uses the same guard.
     """
     return b"\xff" + hashlib.sha256(digest(index.removeprefix(reservations_of(""))) + key).digest()

@@ -35,7 +35,10 @@ _KEYS: Final = Table("records", {"id": "BYTEA", "keys": "BYTEA"})
 
 
 async def open_store(database: Database, importer: str = "") -> None:
-    """Let all nodes use the store. Raises StateUnavailable while another importer has reserved it."""
+    """Mark the PostgreSQL store as open, so that all nodes may use it.
+
+    Raises StateUnavailable while a Raft group other than `importer` is still copying its records into the store.
+    """
     statement = "UPDATE $schema.store SET is_open = true WHERE NOT is_open AND importer = :importer"
     await database.writer.run(statement, importer=importer)
     if await database.read_clock("is_open") != [True]:

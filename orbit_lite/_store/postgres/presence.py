@@ -122,7 +122,10 @@ def row_id(number: int) -> bytes:
 
 
 def executor_of(entry: int) -> int:
-    """Decode a scheduled call's column `entry`: return its owner's number if the call is a run's recovery, else 0."""
+    """Return the number of the node that executes a workflow run, from the column `entry` of a scheduled call.
+
+    Return 0 if the call is not the call that recovers a run.
+    """
     line = max(-entry, 0) // _REVISIONS
     return line // 2 if line % 2 else 0
 
@@ -169,7 +172,7 @@ class Presence:
 
     @property
     def has_row(self) -> bool:
-        """Whether this node has ever renewed its row."""
+        """Whether this node has ever renewed the database row that shows that it is alive."""
         return self._row is not None
 
     def is_left_to_stranger(self, schedule: str) -> bool:
@@ -194,7 +197,9 @@ class Presence:
         return Write(_RENEW, {"row_id": row_id(self.number), "row": self._row.write()})
 
     def reservation(self, now_ms: int) -> Write:
-        """Return the write that leases this node's recovery calls early, so that earlier releases leave its runs alone.
+        """Return the SQL write that leases, ahead of time, the scheduled calls that recover this node's workflow runs.
+
+        Nodes of earlier releases then leave those runs alone.
 
         Args:
             now_ms: The present time, by the clock of scheduled calls.
@@ -215,7 +220,7 @@ class Presence:
         database_ms: int,
         now: float,
     ) -> None:
-        """Update the lists of members and strangers from a poll of the nodes' rows.
+        """Update which live nodes belong to this cluster and which to other clusters, from a poll of the nodes' rows.
 
         Args:
             ends_ms: When each row expires: the first column of `NODES`.
@@ -240,7 +245,10 @@ class Presence:
         self.has_looked = True
 
     def _advance(self, database_ms: int, now: float) -> None:
-        """Advance `alive_ms`, the time by which rows expire, unless other nodes have yet to renew after an outage."""
+        """Advance `alive_ms`, the time against which the expiry of other nodes is judged, to the database's clock.
+
+        After an outage `alive_ms` is held back for a while, so that the other nodes can renew their rows first.
+        """
         if self._looked_at is not None and now - self._looked_at > _MAX_GAP:
             self._judges_from = now + _LIFETIME_MS / 1000
         self._looked_at = now

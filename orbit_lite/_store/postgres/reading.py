@@ -54,7 +54,9 @@ class RowRead:
         return Scan("spaces", (_only(key_of(self._actor)),)), rows
 
     def page(self, found: Iterator[list[Hit]]) -> RowPage | None:
-        """Build the page from the hits of `scans`. Return None if the guessed space was wrong: scan again.
+        """Build the page of an actor's rows from the results of `scans`.
+
+        Return None if `scans` has guessed the wrong id for the rows' space. The caller must then scan again.
 
         Raises:
             CommitRefused: The activation that asks has ended.
@@ -149,7 +151,10 @@ def _has_more(hits: Sequence[Hit]) -> bool:
 
 
 def _by_range(hits: Sequence[Hit], asked: int) -> list[Hit | None]:
-    """Return the hit, or None, for each id that a scan asked for. If the page was cut, stop where it ends."""
+    """Return the hit for each id that a scan asked for, or None where the id was not found.
+
+    If the scan has stopped at its size limit, the list ends with the last hit.
+    """
     found = {hit.range: hit for hit in hits}
     return [found.get(at) for at in range(hits[-1].range + 1 if _has_more(hits) else min(asked, PAGE_ITEMS))]
 

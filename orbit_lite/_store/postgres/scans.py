@@ -150,7 +150,7 @@ def _text(kinds: tuple[tuple[_Source, bool], ...], version: int) -> str:
 
 
 def hits_of(rows: list[Any], groups: Sequence[Sequence[Scan]]) -> list[list[list[Hit]]]:
-    """Return the hits of each scan of each group, from the rows of their statement."""
+    """Sort the rows that `statement_for`'s statement has returned into the results of each scan of each group."""
     hits: list[list[list[Hit]]] = [[[] for _ in scans] for scans in groups]
     for position, number, _, *hit in sorted(rows):
         hits[position][number].append(Hit(*hit))

@@ -110,7 +110,7 @@ class _PostgresSnapshot:
             yield row_id[len(space.id) :], value
 
     def _read_ahead(self, wanted: StoredSpace) -> None:
-        """Read the first rows of a space, and those of the next spaces as far as they fit into the reply."""
+        """Prefetch the first rows of the row space `wanted`, and of as many following spaces as fit into one reply."""
         while wanted.id in self._expected:
             self._expected.popitem(last=False)
         spaces = [wanted, *islice(self._expected.values(), self._spaces_at_once - 1)]

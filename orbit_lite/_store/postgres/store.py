@@ -100,7 +100,7 @@ WHERE id = ANY(ARRAY(SELECT id FROM $schema.calls WHERE id = ANY(:ours::BIGINT[]
 class PostgresStore:
     """Applies a journal's entries to PostgreSQL, and answers queries from there. It is both a `Log` and a `Store`.
 
-    It serves requests once `waits` is empty. `Upkeep` does its periodic work.
+    Until it can serve requests, its attribute `waits` has the reason. `Upkeep` does its periodic work.
 
     Args:
         check_members: Raises OrbitError unless all members of the cluster can use version 2 of the schema.
@@ -203,7 +203,10 @@ class PostgresStore:
             self.on_recorded()
 
     async def _decide(self, entry: Entry, *, presumes: bool) -> tuple[Excerpt, bytes, Writes | None]:
-        """Run the rules on an entry, loading rows as needed. Return the excerpt, the reply, and the writes to make."""
+        """Compute the effects of a log entry, without writing them. Load database rows as they are needed.
+
+        Return the `Excerpt` with the loaded rows, the entry's reply, and the writes to make.
+        """
         calls = [call for commit in entry.commits for change in commit.changes for call in change.stored_calls]
         last_number = 0
         if calls:
@@ -219,9 +222,9 @@ class PostgresStore:
     async def _take_numbers(self, count: int, *, must_draw: bool) -> int:
         """Reserve `count` numbers for new scheduled calls, and return the number before the first of them.
 
-        Calls that are due at the same time are made in the order of their numbers. Only numbers that are newly drawn
-        from the sequence are above those of all nodes, which `must_draw` asks for. A failover may set the sequence
-        back; a number that is then in use makes the statement fail.
+        Calls that are due at the same time are made in the order of their numbers. With `must_draw`, the numbers come
+        fresh from the database's sequence instead of this node's cached block, so they exceed the numbers that any node
+        has used. A failover may set the sequence back; a number that is then in use makes the statement fail.
         """
         is_old = time.monotonic() - self._drawn_at > _NUMBERS_KEPT or self.last_outage >= self._drawn_at
         if must_draw or is_old or count >= len(self._numbers):
@@ -231,7 +234,10 @@ class PostgresStore:
         return last_number
 
     async def _excerpt_for(self, version: int) -> Excerpt:
-        """Return an empty excerpt for an entry of this version. First upgrade the schema, if the entry needs that."""
+        """Return an empty `Excerpt` (a local copy of database rows) for a log entry of this format version.
+
+        First upgrade the schema, if the entry needs that.
+        """
         while (excerpt := self._excerpt()).version == 1 and version >= _WITH_ROWS:
             await self.database.read_clock()
             if self.database.version == 1:
@@ -258,7 +264,7 @@ class PostgresStore:
         return Excerpt(self.database.now_ms, self.database.version, self.presence)
 
     async def _complete(self, excerpt: Excerpt, work: Callable[[], _Answer]) -> _Answer:
-        """Run `work`, load the rows that it found missing in the excerpt, and repeat until none are missing."""
+        """Run `work`, load the database rows that it lacked into `excerpt`, and repeat until it lacks no row."""
         while True:
             answer = work()
             if not excerpt.missing:
@@ -280,7 +286,7 @@ class PostgresStore:
         return await self.read(lambda state: state.life(actor, epoch))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:
-        """Answer each question about rows or indexes with a page, all as of one moment."""
+        """Run several queries for rows or index entries on one consistent state, and return a page for each query."""
         return await self._patiently(lambda: self._scan(questions))
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
@@ -352,7 +358,7 @@ class PostgresStore:
         return self.presence.has_strangers
 
     async def runs_of_strangers(self, actor: AddressableReference) -> list[str]:
-        """Return the ids of the actor's runs that nodes of other clusters are executing. Raises OrbitError."""
+        """Return the ids of the actor's workflow runs that nodes of other clusters execute. Raises OrbitError."""
 
         async def read() -> list[str]:
             excerpt = self._excerpt()
@@ -365,7 +371,10 @@ class PostgresStore:
         self._listeners.append((listener, wanted))
 
     def is_alive(self, actor: str, epoch: int) -> bool:
-        """Return False if the activation with this epoch is known to have ended. The next `poll` checks it."""
+        """Return False if the activation with this epoch is known to have ended, and True otherwise.
+
+        This also makes the next `poll` check the activation in the database.
+        """
         if len(self._doubted) < _MAX_ACTIVATIONS:
             self._doubted.add((actor, epoch))
         return (actor, epoch) not in self._ended

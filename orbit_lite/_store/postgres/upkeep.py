@@ -118,7 +118,7 @@ class Upkeep:
         self._tidied_writes = -1  # `PostgresStore.writes` when it last tried to tidy
 
     async def run(self) -> NoReturn:
-        """Work until cancelled."""
+        """Do the periodic work on the database until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._tidy_when_due(), name="tidy the database")
             while True:
@@ -227,7 +227,7 @@ class Upkeep:
         )
 
     async def _count_rows(self, table: str, condition: str, after: bytes | int) -> tuple[int, int]:
-        """Return how many rows follow an id, and how many of them meet the condition."""
+        """Count a table's rows whose id is above `after`. Return that count, and how many of them meet `condition`."""
         all_rows = 0
         all_met = 0
         while True:

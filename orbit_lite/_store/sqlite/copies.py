@@ -118,7 +118,11 @@ class Copies:
             copy.save_from_database(changed)
 
     def close(self) -> None:
-        """Make the copies fail. Close SQLite's connections first: closing any descriptor drops the process's locks."""
+        """Make all open copies fail, and close the database file.
+
+        Close SQLite's connections first, because closing any descriptor of a file drops the process's locks on that
+        file.
+        """
         self._fail_all("the node stops, or gets its records from another member")
         with self._lock:
             if self._file is not None:
@@ -155,7 +159,7 @@ class Copies:
         return open(f"{self._path}-wal", "rb", buffering=0)
 
     def _frames(self, wal: IO[bytes], first: int) -> Iterator[_Frame]:
-        """Yield the -wal file's frames from position `first` on, up to the stale frames of its earlier use."""
+        """Yield the -wal file's frames from position `first` on. Stop at stale frames from before its restart."""
         frame_bytes = FRAME_HEADER.size + self._page_bytes
         wal.seek(WAL_HEADER.size + first * frame_bytes)
         while data := memoryview(wal.read(PIECE_BYTES // self._page_bytes * frame_bytes)):
@@ -251,7 +255,7 @@ class Copy:
                     self._places[number] = self._saved_pages
 
     def fail(self, problem: str) -> None:
-        """Free the saved pages, and make further reads raise."""
+        """Abort this copy of the database: free the pages that were saved for it, and make further reads raise."""
         with self._lock:
             self._problem = self._problem or problem
             if self._saved is not None:
@@ -265,7 +269,10 @@ class Copy:
         self.fail("it was closed")
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the bytes of the database. Call this once. Raises StoreFailed, Damaged, OSError."""
+        """Yield the bytes of the database as of the copy's moment. Call this once.
+
+        Raises StoreFailed, Damaged, OSError.
+        """
         header = Header.parse(self._read(1, 1))
         self._skip_free_pages(header.first_trunk)
         while self._next <= self.pages:
@@ -326,7 +333,7 @@ def _salt_of(wal: IO[bytes]) -> bytes:
 def _spans(numbers: Iterable[int]) -> Iterator[list[int]]:
     """Group sorted page numbers, so that one read can get each group.
 
-    No group crosses the start of a piece, such as the page that SQLite locks.
+    Each group lies within one aligned block of `_MAX_SPAN` pages. The page that SQLite locks begins such a block.
     """
     span: list[int] = []
     for number in numbers:

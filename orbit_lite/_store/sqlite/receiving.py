@@ -46,7 +46,7 @@ def draft_in(folder: Path | None) -> Iterator[Path]:
 def must_delete(path: Path, size: int) -> bool:
     """Return whether the database at `path` must be deleted to make room for a new one of `size` bytes.
 
-    It stays if twice that size is free.
+    The old database may stay if the disk has twice `size` bytes free.
 
     Raises:
         OSError: The disk is too small even without the old database.

@@ -390,7 +390,7 @@ class SqliteTables(RowTables):
 
 
 def _erased(answer: str | None) -> str | None:
-    """Return what a retry gets in place of an answer that may hold deleted data."""
+    """Return the placeholder that a retried call gets in place of a saved result that may contain deleted data."""
     if answer in (None, "", "null", "true", "false", _ERASED_RESULT):
         return answer
     return _ERASED_RESULT if failure_in(answer or "") is None else _ERASED_FAILURE

@@ -16,7 +16,10 @@ from orbit_lite.errors import quote
 
 
 def narrowing(tag: str, load: Load) -> Load:
-    """Wrap `load` for a type that may have left a union: also read `{tag: value}`, and refuse other members' tags."""
+    """Wrap `load` for a type that may have been in a union, so that it also reads the tagged form `{tag: value}`.
+
+    A value with the tag of another member is refused.
+    """
 
     def load_narrowed(value: Any, run: Run) -> Any:
         if not isinstance(value, dict) or len(value) != 1 or value is run.state:
@@ -33,9 +36,10 @@ def narrowing(tag: str, load: Load) -> Load:
 
 
 def widening(field: str, tagged: Mapping[str, Load], load: Load) -> Load:
-    """Wrap a union's `load`, so that it also reads a value that was saved without a tag.
+    """Wrap a union's `load`, so that it also reads a value that was saved before its type joined the union.
 
-    The value is read as the member that its stamp names, or else as the only member that fits.
+    Such a value lacks the tag that names its member. It is read as the member that its stamp (the record of which
+    classes wrote it) names, or else as the only member that fits.
     """
 
     def load_widened(value: Any, run: Run) -> Any:

@@ -182,7 +182,7 @@ class Migration:
     def _fitted(self, name: str, fields: dict[str, Any], saved: dict[str, Any], run: Run) -> Any:
         """Return a field's JSON, repaired by its validators if it does not fit the field's type.
 
-        A misfit that no validator changes is returned as it is, and the load refuses it later.
+        If no validator changes such a value, it is returned as it is, and loading refuses it later.
         """
         item = fields[name]
         validators = self._field_validators[name]
@@ -203,14 +203,17 @@ class Migration:
 
     def _run_field_validators(self, name: str, fields: dict[str, Any]) -> Any:
         def annotation() -> Any:
-            """Return a TypedDict of the fields, so that a validator's `info` has its name and earlier fields."""
+            """Return a TypedDict of the fields, so that a validator learns its field's name and earlier fields."""
             hints = {**dict.fromkeys(self._infos, Any), name: _stopping(self._field_validators[name])}
             return sys.modules["typing_extensions"].TypedDict(self._cls.__name__, hints, total=False)
 
         return self._reaching(name, annotation, deepcopy(fields))
 
     def _reaching(self, name: str | None, annotation: Callable[[], Any], value: Any) -> Any:
-        """Run the validators of a field (of the class, if `name` is None); return what they give to pydantic."""
+        """Run the user's before-validators on a value, and return what they pass on to pydantic's own validation.
+
+        These are the validators of the field `name`, or the validators of the whole class if `name` is None.
+        """
         if name not in self._adapters:
             self._adapters[name] = sys.modules["pydantic"].TypeAdapter(annotation())
         try:

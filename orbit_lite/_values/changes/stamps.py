@@ -45,17 +45,23 @@ on_doubt: ContextVar[Callable[[str], None]] = ContextVar("orbit_lite.on_doubt", 
 
 
 def cut(stamp: str, size: int) -> str:
-    """Truncate a stamp to whole words within `size` characters. A truncated stamp ends with BLANK."""
+    """Truncate a stamp (digests joined by "-") to at most `size` characters, between two digests.
+
+    A truncated stamp ends with BLANK.
+    """
     return stamp if len(stamp) <= size else f"{stamp[: size - 1].rpartition('-')[0]}-{BLANK}"
 
 
 @lru_cache(4096)
 def word_for(*names: str) -> str:
-    """Return the four-character digest that stands for these names in a stamp."""
+    """Return the four-character digest of these names, for a stamp (the record of which classes wrote a value)."""
     return b64encode(sha256(" ".join(names).encode()).digest()[:3], b"ab").decode()
 
 
 def count_in(stamp: str | None, owner: str) -> int | None:
-    """Return the number of upgrades that a stamp records for an actor type or collection; None if it records none."""
+    """Return how many upgrade functions of `owner` a saved value has had, according to the value's stamp.
+
+    `owner` is an actor type or a collection. Return None if the stamp does not say.
+    """
     counts = [word[4:] for word in (stamp or "").split("-") if word[:4] == word_for(owner)]
     return int(counts[0]) if counts and counts[0].isdecimal() else None

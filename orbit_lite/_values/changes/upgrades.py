@@ -28,19 +28,23 @@ _OWNERS: WeakKeyDictionary[type, Owners] = WeakKeyDictionary()
 
 
 def owners_of(cls: type) -> Owners:
-    """Return the mutable table of a class's upgrades. Actor types add theirs, perhaps after the converter was built."""
+    """Return the mutable table of a class's upgrade functions, by the actor type or collection that declares them.
+
+    An actor type may add its functions even after the class's converter was built.
+    """
     return _OWNERS.setdefault(cls, {})
 
 
 def has_had(owners: Owners, stamp: str | None) -> bool:
-    """Return whether the stamp says that a value has had all these upgrades."""
+    """Return whether a saved value has had all the upgrade functions in `owners`, according to the value's stamp."""
     return all(count_in(stamp, owner) == len(upgrades) for owner, upgrades in owners.items() if upgrades)
 
 
 def objects_in(value: Any) -> dict[int, tuple[object, str]]:
-    """Record the JSON objects in a value before an upgrade runs, for `Run.as_saved`: by `id`, each with its text.
+    """Return each JSON object within a value together with its text, by its `id`, for `Run.as_saved`.
 
-    The value's stamp still holds for the objects that the upgrade leaves unchanged.
+    Call this before an upgrade function runs. The value's stamp, which records the classes that wrote it, still holds
+    for the objects that the upgrade leaves unchanged.
     """
     return {id(part): (part, write_json(part)) for _, part in parts_of(value) if isinstance(part, dict)}
 
@@ -99,9 +103,10 @@ def _lacking(cls: type, owners: Owners, stamp: str | None) -> Sequence[Upgrade]:
 
 
 def _versions(value: Any, upgrades: Sequence[Upgrade], names: Collection[str]) -> Iterator[tuple[Any, list[Upgrade]]]:
-    """Yield the candidate upgrades of a value: after only the last upgrade, after the last two, and so on.
+    """Yield the possible upgraded forms of a value, for a caller that does not know which upgrades it has had.
 
-    Each candidate comes with the list of upgrades that it skips.
+    The first form applies only the last upgrade function, the next form the last two, and so on. Each form comes with
+    the list of upgrades that it skips.
     """
     for done in reversed(range(len(upgrades))):
         with suppress(Misfit):

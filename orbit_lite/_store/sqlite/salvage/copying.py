@@ -251,7 +251,10 @@ class Copy:
         return counts
 
     def _spaces_with_lost_keys(self, spaces: Mapping[bytes, StoredSpace]) -> set[bytes]:
-        """Return the ids of the spaces without a row count for which the index lists a row that was not copied."""
+        """Return the ids of the row spaces that have lost rows, among the spaces that store no count of their rows.
+
+        A row is lost if SQLite's index lists it, but it was not copied.
+        """
         uncounted = {space_id for space_id, space in spaces.items() if space.size is None}
         lacking = set[bytes]()
         for row in self._file.rows("sqlite_autoindex_rows_1") if uncounted else ():
@@ -276,7 +279,7 @@ class Copy:
         return owners
 
     def _gaps_in_spaces(self) -> Iterator[tuple[str, str]]:
-        """Yield the ranges (after, before) of actors whose lists of row spaces may be missing."""
+        """Yield each range of actors in which the table `spaces` is damaged, as the intact actors on both sides."""
         previous = ""
         has_gap = False
         for row in self._file.rows("spaces"):

@@ -71,10 +71,10 @@ def _index(saved: SavedHead | None) -> int:
 
 @contextmanager
 def _best_file(folder: Path, log: SalvagedLog) -> Iterator[tuple[PageFile | None, SavedHead | None]]:
-    """Open the records file to salvage, and yield it with its metadata.
+    """Open the best records file to salvage, and yield it with its metadata.
 
-    If the log cannot bring the current file up to date, a file that a node has set aside as damaged is preferred,
-    provided that the current file has not got as far.
+    That is usually the current file. But if the log cannot bring the current file up to date, a file that a node has
+    set aside as damaged is preferred, provided that it has later entries.
     """
     with ExitStack() as opened:
         files = [_open(folder / name, opened) for name in (FILE, ASIDE) if any(folder.glob(f"{name}*"))]
@@ -166,6 +166,6 @@ def _gaps(log: SalvagedLog, applied: int) -> Iterator[range]:
 
 
 def _owners(tables: SqliteTables, space_ids: set[bytes]) -> Iterator[tuple[str, str]]:
-    """Yield (actor, name of the space) for each of these row spaces that still exists."""
+    """Yield (owning actor, name of the space) for each of these row spaces that still exists."""
     for actor, spaces in tables.all_spaces() if space_ids else ():
         yield from ((actor, name) for name, space in spaces.items() if space.id in space_ids)

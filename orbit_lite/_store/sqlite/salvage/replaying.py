@@ -31,7 +31,7 @@ class Replay(RecordsState):
         self._has_skipped = False
 
     def skip(self) -> None:
-        """Note that entries are missing before the next one."""
+        """Record that the log has a gap before the next entry that will be applied."""
         self._has_skipped = True
         self._losses.lacks_records = True
 
