@@ -116,6 +116,8 @@ class Requests:
         core, errors = self._core, self._driver.peer_errors
         if not core.is_member(core.node_id):
             return "; it is no member: it was not added yet, or was removed"
+        if core.configuration.member(core.node_id) is None:
+            return "; its log says that it was removed from the cluster, but no majority has confirmed that"
         awaited = sorted(core.configuration.voters - core.supporters - {core.node_id})
         names = [f"{voter} ({errors[voter].message})" if voter in errors else str(voter) for voter in awaited]
         return f"; an election waits for {', '.join(names)}" if names else ""

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
+import logging
+from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import KW_ONLY, dataclass
 from itertools import count
 from typing import Any
@@ -15,10 +16,13 @@ from orbit_lite.raft._members.vouching import Vouching
 from orbit_lite.raft.core.errors import MachineMissing, NotLeader, ProposalDropped
 from orbit_lite.raft.core.messages import Configuration
 from orbit_lite.raft.core.node import RaftCore
+from orbit_lite.raft.core.quorum import is_majority
 from orbit_lite.raft.ports import AskingTransport, LiteRaftTransport, LogStore, RaftTransport
 from orbit_lite.raft.trust import Introduction, check_founding, check_peer, is_news, store_name, without_future
 
 __all__ = ["Peers"]
+
+_log = logging.getLogger("orbit_lite.raft")
 
 #: Delays between the rounds in which a node asks for the addresses that it lacks.
 _SEARCH = Backoff(0.2, 30.0)
@@ -47,6 +51,8 @@ class Peers:
         self._meetings: dict[NodeId, asyncio.Task[OrbitError | None]] = {}
         self._surveys: dict[str, asyncio.Task[OrbitError | None]] = {}  # by kind, for the current members
         self._was_member = self.core.is_member(self._node_id)
+        self._answers: Sequence[Introduction] = ()  # from the last round of `ask_around`
+        self._is_removal_logged = False
         #: By kind, the member whose answer `check_kind` waits for, or has last waited for.
         self.surveyed: dict[str, NodeId] = {}
 
@@ -126,7 +132,7 @@ class Peers:
         """
         if self.core.is_member(node_id) or self._vouching.counts(node_id, store):
             return
-        refusal = self._vouching.refusal(node_id, self._node_id)
+        refusal = self._vouching.refusal(node_id, self._node_id, knows_leader=self.core.leader is not None)
         self.ask_around()
         raise refusal
 
@@ -139,6 +145,8 @@ class Peers:
             return True
         if self._asking is None:
             return False
+        if core.configuration.member(self._node_id) is None and self._is_removal_confirmed(self._asking):
+            return True
         # A node that was away during its removal never gets that entry.
         for member in core.configuration.members:
             said = self._asking.heard_from(member.node_id)
@@ -148,6 +156,31 @@ class Peers:
             if term >= core.log.last_term and index > core.last_index and str(self._node_id) not in said.members:
                 return True
         return False
+
+    def _is_removal_confirmed(self, transport: AskingTransport) -> bool:
+        """Return whether a majority of the remaining voters has the removal with which this node's log ends.
+
+        The commit index is not stored at once, so a restarted node may not know that its removal was committed.
+        """
+        configuration, index = self.core.configuration, self.core.log.configuration_index
+        confirming = {
+            said.node_id
+            for said in (*self._answers, *map(transport.heard_from, configuration.voters))
+            if said is not None
+            and (said.cluster_id, said.founding) == (self.cluster_id, configuration.founding)
+            and said.position is not None
+            and said.position[1] >= index
+            and str(self._node_id) not in said.members
+        }
+        return is_majority(configuration.voters, {voter for voter in configuration.voters if str(voter) in confirming})
+
+    def log_removal(self) -> None:
+        """Log that this node was removed, once for each removal."""
+        # With a leader, a node that was added again may only be replaying its earlier removal.
+        is_removed = self.core.leader is None and self.is_removed()
+        if is_removed and not self._is_removal_logged:
+            _log.warning("node %s was removed from the cluster, and gets no more entries: stop it", self._node_id)
+        self._is_removal_logged = is_removed
 
     def ask_around(self) -> None:
         """Start asking the known nodes for their lists of members, unless this was done recently."""
@@ -163,6 +196,8 @@ class Peers:
         answers = await self._asking.ask_around() if self._asking is not None else ()
         founding = self.core.configuration.founding
         self._vouching.end(answers, self.store.peers(), founding, asyncio.get_running_loop().time())
+        self._answers = answers
+        self.log_removal()
 
     # ------------------------------------------------------------ what members can apply
 

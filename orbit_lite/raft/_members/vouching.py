@@ -87,11 +87,17 @@ class Vouching:
         for member in members:
             self._stores.pop(member, None)
 
-    def refusal(self, node_id: NodeId, receiver: NodeId) -> ClusterMismatch:
-        """Return the error for a node that nobody vouches for."""
+    def refusal(self, node_id: NodeId, receiver: NodeId, *, knows_leader: bool = False) -> ClusterMismatch:
+        """Return the error for a node that nobody vouches for.
+
+        Args:
+            knows_leader: the receiver leads or follows a leader, so it needs no help to learn who the members are.
+        """
         reason = f"{quote(str(node_id))} is no member of the cluster that {receiver} knows"
         if not self.has_asked:
             return ClusterMismatch(f"{reason}; asking its members, try again", retryable=True)
+        if knows_leader:
+            return ClusterMismatch(f"{reason}, and nobody vouches for it: it was removed, or never added. Stop it")
         return ClusterMismatch(
             f"{reason}, and nobody vouches for it. If it is one, restart {receiver} with --join and the address of a "
             "present member"

@@ -135,7 +135,9 @@ class JoinHandler:
         """
         consensus, address = self._consensus, Endpoint.parse(address).url
         if not consensus.is_leader():
-            raise NotLeader(f"{consensus.node_id} is not the leader", leader=consensus.get_leader())
+            leader = consensus.get_leader()
+            advice = "" if leader is None else f": ask the leader, {leader}"
+            raise NotLeader(f"{consensus.node_id} is not the leader{advice}", leader=leader)
         try:
             theirs = await who_is_at(self._transport.pool, address)
         except OrbitError as error:

@@ -139,6 +139,42 @@ def test_the_errors_of_a_removed_node_say_so(was_leader):
     in_virtual_time(removed_node)()
 
 
+def removals(caplog):
+    return [record for record in caplog.records if "was removed from the cluster" in record.getMessage()]
+
+
+@pytest.mark.parametrize("role", ["leader", "follower", "learner"])
+def test_a_removed_node_logs_that_once_and_still_knows_it_after_a_restart(role, caplog):
+    async def restarted_node(lab):
+        leader = await lab.start()
+        removed = leader if role == "leader" else lab.followers()[0]
+        if role == "learner":
+            removed = await lab.add(NodeId("d"), [], join=True)
+            await leader.add_node(removed.node_id, learner=True)
+        await lab.check()
+        assert not removals(caplog)
+        await leader.remove_node(removed.node_id)
+        await asyncio.sleep(5 * PATIENCE)
+        assert len(removals(caplog)) == 1
+        await lab.network.stop(removed)
+        back = await lab.add(removed.node_id, join=role == "learner")
+        # This transport cannot ask the members for their configuration.
+        for call in (back.read(timeout=PATIENCE), back.propose("data", b"x", timeout=PATIENCE)):
+            with pytest.raises(NotLeader, match="its log says that it was removed from the cluster"):
+                await call
+
+    in_virtual_time(restarted_node)()
+
+
+@in_virtual_time
+async def test_a_follower_that_refuses_a_change_names_the_leader(lab):
+    leader = await lab.start()
+    await lab.check()
+    with pytest.raises(NotLeader) as refused:
+        await lab.followers()[0].remove_node(NAMES[0])
+    assert f"ask the leader, {leader.node_id}" in str(refused.value)
+
+
 @in_virtual_time
 async def test_a_node_that_waits_to_be_added_is_not_taken_for_removed(lab):
     leader = await lab.start()

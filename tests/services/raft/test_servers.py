@@ -10,7 +10,7 @@ from grpclib.server import Server as GrpclibServer
 
 from orbit_lite import ConnectionPool, GrpcRaftTransport, NodeId, OrbitError, RaftConsensus, start_raft_server
 from orbit_lite.model import Identity, Role, VoteRequest
-from orbit_lite.raft import ChangeRefused, ClusterMismatch, NotLeader, WipedNode
+from orbit_lite.raft import ChangeRefused, ClusterMismatch, NotLeader, ProposalLost, WipedNode
 from orbit_lite.rpc import Channel
 from orbit_lite.security import ClusterCredentials, CredentialFiles
 from orbit_lite.services import RaftAdminClient, RaftAdminService, raft_services
@@ -121,6 +121,32 @@ async def test_a_node_that_was_removed_while_it_was_away_says_so(members):
     back = await members.start(away.node_id)
     with pytest.raises(NotLeader, match="was removed from the cluster"):
         await back.propose("data", b"y", timeout=None)
+
+
+@pytest.mark.parametrize("members", ["orbit-lite"], indirect=True)
+async def test_a_removed_node_says_so_after_a_restart_and_no_member_is_blamed(members, caplog):
+    leader, _, removed = await members.start_all()
+    await leader.remove_node(removed.node_id)
+    await members.stop(removed.node_id)
+    back = await members.start(removed.node_id)
+    with pytest.raises(NotLeader, match="was removed from the cluster: ask a member"):
+        await back.read()
+    assert "--join" not in caplog.text
+    await leader.peers._ask_around()
+    with pytest.raises(ClusterMismatch, match="it was removed, or never added"):
+        leader.admit(back.node_id, "")
+
+
+@pytest.mark.parametrize("members", ["orbit-lite"], indirect=True)
+async def test_a_removal_that_no_majority_has_is_not_final_after_a_restart(members):
+    leader, other, removed = await members.start_all()
+    await members.stop(other.node_id)
+    with pytest.raises(ProposalLost):
+        await leader.remove_node(removed.node_id, force=True, timeout=0.1)
+    await members.stop(removed.node_id)
+    back = await members.start(removed.node_id)
+    await back.peers._ask_around()
+    assert not back.peers.is_removed()
 
 
 @pytest.mark.parametrize("members", ["orbit-lite"], indirect=True)
