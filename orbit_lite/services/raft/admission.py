@@ -177,7 +177,10 @@ class JoinHandler:
             await asyncio.sleep(_PAUSE)
 
     def _is_silent(self, node_id: NodeId) -> bool:
-        """Return whether a learner has no entry and answers no heartbeat. Its first entries may take long to arrive."""
+        """Return whether a learner has confirmed no log entry, and does not answer heartbeats either.
+
+        Missing entries alone prove nothing, because a learner's first entries may take long to arrive.
+        """
         return any(
             follower.node_id == node_id and not follower.match_index and follower.silence >= _STEP
             for follower in self._consensus.status().followers
