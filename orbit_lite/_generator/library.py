@@ -26,9 +26,9 @@ class _NamedFile(Message):
 
 @cache
 def descriptor_set() -> bytes:
-    """Return the files below `orbit/` as a FileDescriptorSet.
+    """Return the library's own .proto files, those below `orbit/`, as a serialized FileDescriptorSet.
 
-    The other files of orbit_proto are parts of other projects' schemas, and must not stand in for the originals.
+    orbit_proto also has partial copies of other projects' schemas. They are left out, so as not to hide the originals.
     """
     files = decode(FileSet, resources.files(PACKAGE).joinpath("descriptors.binpb").read_bytes()).file
     return encode(FileSet([file for file in files if decode(_NamedFile, file).name.startswith("orbit/")]))

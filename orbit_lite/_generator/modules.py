@@ -75,7 +75,7 @@ def _module(scope: Scope) -> str:
 
 
 def _aliases(scope: Scope) -> str:
-    """Return assignments that re-export the library's classes, under the names that generated copies would have."""
+    """Return source lines that re-export classes of orbit_proto, under the names that the generator would give them."""
     package = scope.package
     home = scope.module(f"{library.PACKAGE}.{package.name}")
     lines = []

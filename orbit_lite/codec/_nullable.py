@@ -40,7 +40,10 @@ class NullableMessage(Message):
     __setattr__ = _orbit_assign
 
     def is_set(self, name: str) -> bool:
-        """Return whether the field is sent: it is not None if it has presence, and not the default otherwise."""
+        """Return whether a field would be encoded.
+
+        A field with presence is encoded unless it is None. Any other field is encoded unless it has its default.
+        """
         return is_sent(self._orbit_fields[name], raw_state(self).get(name))
 
     def _orbit_sent(self) -> dict[str, Any]:

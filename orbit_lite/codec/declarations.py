@@ -85,7 +85,7 @@ class Rules:
     utf8: bool = True  # strings are checked
 
     def of(self, features: Any) -> Rules:
-        """Return these rules as a FeatureSet of an edition overrides them. With None, return them unchanged."""
+        """Return these field defaults, overridden by an edition's FeatureSet. With None, return them unchanged."""
         if features is None:
             return self
         changes = {}

@@ -168,7 +168,7 @@ def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
 
 
 def _grouped(tests: Sequence[tuple[int, str]]) -> list[str]:
-    """Return the code of the tests, in groups if there are many. A higher tag skips a group with one comparison.
+    """Return the source of a decoder's tag tests. Many tests are split into groups, which one comparison can skip.
 
     Args:
         tests: pairs of a tag and the code that tests for it, in ascending order.
@@ -308,7 +308,10 @@ def _nested(field: FieldPlan, read: str) -> str:
 
 
 def _if_named(i: int, field: FieldPlan, store: str, names: dict[str, object]) -> str:
-    """Return code that runs `store`. For a closed enum, the code keeps an unnamed number `v` as an unknown field."""
+    """Return the source `store`, with a guard if the field is a closed enum.
+
+    The guard keeps a number that the enum does not name as an unknown field, instead of storing it.
+    """
     if not field.closed:
         return store
     is_map = field.label is Label.MAP
@@ -417,8 +420,8 @@ def _choose_member(plan: MessagePlan, state: dict[str, Any], oneof: str, name: s
 def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
     """Append encoded fields to a message's unknown fields.
 
-    From the second call on, the unknown fields are a bytearray. Each repeated occurrence of a sub-message causes a
-    call. With bytes, a peer could make us copy megabytes for each of very many occurrences.
+    The second call turns the unknown fields into a bytearray, which grows in place. A peer can cause very many calls
+    by repeating a sub-message, and with bytes each call could copy megabytes.
     """
     before = state.get("_unknown_fields", b"")
     if before and type(before) is not bytearray:
@@ -428,7 +431,7 @@ def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
 
 
 def _finisher(plan: MessagePlan) -> Callable[..., object]:
-    """Return the function that a decoder calls at the end of an unusual message.
+    """Return the function with which a decoder ends a message that is cut off, or has unknown or required fields.
 
     The function raises Fault if the message is cut off, stores its unknown fields, and notes missing required fields.
     """

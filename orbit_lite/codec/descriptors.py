@@ -391,7 +391,7 @@ class FileSet(betterproto.Message):
 
 
 def _plain(name: str) -> str:
-    """Return the dotted name for `/package.Service/Method` (paths) and `.package.Message` (descriptors)."""
+    """Convert a method's path (`/package.Service/Method`) or a type name (`.package.Message`) to a dotted name."""
     return name.removeprefix("/").removeprefix(".").replace("/", ".")
 
 

@@ -153,7 +153,7 @@ def _choose(branches: Sequence[tuple[int, str]]) -> str:
 
 
 def _write(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
-    """Return code that reads the field from `d` and writes it, unless its value means that it is not set."""
+    """Return code that reads a field from the message's `__dict__` (`d`), and encodes it unless it is unset."""
     tag = _tag(field)
     names.update({f"n{i}": field.name, f"t{i}": varint(tag), f"c{i}": field.cls})
     if field.number <= _TABLED:

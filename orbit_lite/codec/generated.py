@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from enum import IntEnum
 
     class Enum(IntEnum):
-        """betterproto's Enum, as type checkers should see it. mypy takes the members of that class for plain ints."""
+        """A stand-in for betterproto's Enum, for type checkers. mypy treats the original's members as plain ints."""
 
         @classmethod
         def try_value(cls, value: int = 0) -> Self: ...

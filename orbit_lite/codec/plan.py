@@ -44,7 +44,10 @@ raw_state: Callable[[Any], dict[str, Any]] = betterproto.Message.__dict__["__dic
 
 
 class _ReadDuration(timedelta):
-    """The class of READ_DURATION. A plain timedelta(0) would not do: from Python 3.13 on, all are the same object."""
+    """The class of READ_DURATION, the zero that a read of an unset Duration returns, which is recognised by identity.
+
+    A plain timedelta(0) would not do: from Python 3.13 on, all zero timedeltas are the same object.
+    """
 
 
 #: What unset Timestamp and Duration fields read as. A read through betterproto stores the default in place of UNSET.

@@ -55,7 +55,10 @@ _LITE_END = '"}}'
 
 
 class RaftCommandConverter:
-    """RaftCommand ⇄ JSON text. Errors name the path inside the text, such as `NodeJoin.key`."""
+    """Converts between RaftCommand and JSON text.
+
+    Errors name the path inside the text, such as `NodeJoin.key`.
+    """
 
     @staticmethod
     def to_proto(value: RaftCommand) -> str:

@@ -44,7 +44,7 @@ def always_string(addressable_type: str) -> KeyKind:
 
 
 class KeyConverter(Converter[Key, KeyProto]):
-    """Key ⇄ KeyProto. An unset oneof is an error, not NoKey."""
+    """Converts between Key and the protobuf type KeyProto. An unset oneof is an error, not NoKey."""
 
     @staticmethod
     def to_proto(value: Key) -> KeyProto:
@@ -80,19 +80,19 @@ _KEYS: dict[str, Callable[..., Key]] = {
 class AddressableReferenceConverter(
     Converter[AddressableReference, AddressableReferenceProto], checked="addressable_type"
 ):
-    """AddressableReference ⇄ AddressableReferenceProto."""
+    """Converts between AddressableReference and the protobuf type AddressableReferenceProto."""
 
 
 class NamespacedAddressableReferenceConverter(
     Converter[NamespacedAddressableReference, NamespacedAddressableReferenceProto]
 ):
-    """NamespacedAddressableReference ⇄ NamespacedAddressableReferenceProto."""
+    """Converts between NamespacedAddressableReference and the protobuf type NamespacedAddressableReferenceProto."""
 
     reference = Field("addressable_reference")
 
 
 class ReferenceTextConverter:
-    """AddressableReference ⇄ the texts (type, key) that transaction messages carry in two fields.
+    """Converts an actor's reference to and from the two text fields, type and key, of a transaction message.
 
     The text form loses the key's kind: StringKey("42"), Int32Key(42) and Int64Key(42) look the same, as do
     StringKey("no-key") and NoKey. The receiver's `key_kinds` decides which one it is.

@@ -37,7 +37,7 @@ __all__ = [
 
 
 class InvocationReasonConverter:
-    """InvocationReason ⇄ InvocationReasonProto.
+    """Converts between InvocationReason and the protobuf type InvocationReasonProto.
 
     This is the only enum whose unknown numbers are accepted: like Orbit-RS, we read them as INVOCATION. That is safe:
     `attempts` counts the hops of a re-routed message.
@@ -53,7 +53,10 @@ class InvocationReasonConverter:
 
 
 class MessageTargetConverter:
-    """Target ⇄ MessageTargetProto. A routed target without any node in its path is an error."""
+    """Converts between Target and the protobuf type MessageTargetProto.
+
+    A routed target without any node in its path is an error.
+    """
 
     @staticmethod
     def to_proto(value: Target) -> shared.MessageTargetProto:
@@ -95,7 +98,10 @@ _TARGETS: dict[str, Callable[..., Target]] = {"unicast_target": _unicast, "route
 
 
 class InvocationRequestConverter:
-    """InvocationRequest ⇄ InvocationRequestProto. The arguments stay text until the actor is called."""
+    """Converts between InvocationRequest and the protobuf type InvocationRequestProto.
+
+    The arguments stay text until the actor is called.
+    """
 
     @staticmethod
     def to_proto(value: InvocationRequest) -> shared.InvocationRequestProto:
@@ -119,11 +125,11 @@ class InvocationRequestConverter:
 
 
 class ConnectionInfoResponseConverter(Converter[InfoResponse, shared.ConnectionInfoResponseProto]):
-    """InfoResponse ⇄ ConnectionInfoResponseProto, which GetConnectionInfo returns as well."""
+    """Converts between InfoResponse and ConnectionInfoResponseProto, which is also the reply of GetConnectionInfo."""
 
 
 class MessageContentConverter:
-    """Content ⇄ MessageContentProto. An unset oneof is an error."""
+    """Converts between Content and the protobuf type MessageContentProto. An unset oneof is an error."""
 
     @staticmethod
     def to_proto(value: Content) -> shared.MessageContentProto:
@@ -176,7 +182,10 @@ _CONTENTS: dict[str, Callable[..., Content]] = {
 
 
 class MessageConverter:
-    """Message ⇄ MessageProto. Source and target are optional; the content is required."""
+    """Converts between Message and the protobuf type MessageProto.
+
+    Source and target are optional; the content is required.
+    """
 
     @staticmethod
     def to_proto(value: Message) -> shared.MessageProto:

@@ -35,7 +35,7 @@ _LONGEST_URL = 500
 
 
 class NodeIdConverter(Converter[NodeId, NodeIdProto]):
-    """NodeId ⇄ NodeIdProto, and NodeId ⇄ the text in Raft and transaction messages."""
+    """Converts a NodeId to and from NodeIdProto, and to and from its text form in Raft and transaction messages."""
 
     @staticmethod
     def to_proto(value: NodeId) -> NodeIdProto:
@@ -64,7 +64,10 @@ _STATUSES = {status.value: status for status in NodeStatus}
 
 
 class NodeStatusConverter:
-    """NodeStatus ⇄ NodeStatusProto. An unknown number is an error, since it would be unsafe to assume ACTIVE."""
+    """Converts between NodeStatus and the protobuf type NodeStatusProto.
+
+    An unknown number is an error, since it would be unsafe to assume ACTIVE.
+    """
 
     @staticmethod
     def to_proto(value: NodeStatus) -> NodeStatusProto:
@@ -76,22 +79,25 @@ class NodeStatusConverter:
 
 
 class NodeCapabilitiesConverter(Converter[NodeCapabilities, NodeCapabilitiesProto]):
-    """NodeCapabilities ⇄ NodeCapabilitiesProto."""
+    """Converts between NodeCapabilities and the protobuf type NodeCapabilitiesProto."""
 
     addressable_types = Field(most=_MOST_TYPES, longest=_LONGEST_TYPE)
     tags = Field(most=_MOST_TAGS, longest=_LONGEST_TAG)
 
 
 class NodeLeaseConverter(Converter[NodeLease, NodeLeaseProto]):
-    """NodeLease ⇄ NodeLeaseProto. Both timestamps are required."""
+    """Converts between NodeLease and the protobuf type NodeLeaseProto. Both timestamps are required."""
 
 
 class AddressableLeaseConverter(Converter[AddressableLease, AddressableLeaseProto]):
-    """AddressableLease ⇄ AddressableLeaseProto. Both timestamps are required."""
+    """Converts between AddressableLease and the protobuf type AddressableLeaseProto. Both timestamps are required."""
 
 
 class NodeInfoConverter(Converter[NodeInfo, NodeInfoProto], checked="port"):
-    """NodeInfo ⇄ NodeInfoProto. The id and the capabilities are required, and a lease must belong to this node."""
+    """Converts between NodeInfo and the protobuf type NodeInfoProto.
+
+    The id and the capabilities are required, and a lease must belong to this node.
+    """
 
     url = Field(longest=_LONGEST_URL)
 

@@ -52,7 +52,7 @@ _CHANGE = Form(
 
 
 class TransactionContextConverter(Converter[TransactionContext, lite.TransactionContext]):
-    """TransactionContext ⇄ lite.TransactionContext."""
+    """Converts between TransactionContext and the protobuf type lite.TransactionContext."""
 
     id = Field(longest=MAX_ID)
 
@@ -181,12 +181,12 @@ def _unpack_held(data: bytes) -> Held:
 
 
 class TrailConverter(Converter[Trail, lite.WaitTrail]):
-    """Trail ⇄ WaitTrail."""
+    """Converts the chain of waiting calls that the deadlock detector follows (`Trail`) to and from a WaitTrail."""
 
 
 class _WaitConverter(Converter[Wait, lite.ActorWait]):
-    """Wait ⇄ ActorWait: one waiting call in the trail that the deadlock detector follows."""
+    """Converts one waiting call in the deadlock detector's chain (`Wait`) to and from an ActorWait."""
 
 
 class OutcomeConverter(Converter[Outcome, lite.TransactionOutcome], unused=["begun"]):
-    """Outcome ⇄ TransactionOutcome."""
+    """Converts between Outcome and the protobuf type TransactionOutcome."""

@@ -75,7 +75,7 @@ def fields(message: betterproto.Message) -> Fields:
 def build(cls: type[_M], /, **values: object) -> _M:
     """Return a message with these fields; None leaves a field unset.
 
-    The message counts as present even when it is empty, as a YES vote is on the wire.
+    As a sub-message, the result counts as present even if it is empty, as the message of a YES vote is.
     """
     oneof_of = _oneof_of(cls)
     message, state = plan_of(cls).new()

@@ -24,23 +24,23 @@ __all__ = [
 
 
 class VoteRequestConverter(Converter[VoteRequest, VoteRequestProto]):
-    """VoteRequest ⇄ VoteRequestProto."""
+    """Converts between VoteRequest and the protobuf type VoteRequestProto."""
 
 
 class VoteResponseConverter(Converter[VoteResponse, VoteResponseProto]):
-    """VoteResponse ⇄ VoteResponseProto."""
+    """Converts between VoteResponse and the protobuf type VoteResponseProto."""
 
 
 class LogEntryConverter(Converter[LogEntry, LogEntryProto]):
-    """LogEntry ⇄ LogEntryProto. Errors in a command name the field `command`."""
+    """Converts between LogEntry and the protobuf type LogEntryProto. Errors in a command name the field `command`."""
 
     command = Field(form=Form(RaftCommandConverter.to_proto, RaftCommandConverter.from_proto))
     timestamp_ms = Field("timestamp")
 
 
 class AppendEntriesRequestConverter(Converter[AppendEntriesRequest, AppendEntriesRequestProto]):
-    """AppendEntriesRequest ⇄ AppendEntriesRequestProto."""
+    """Converts between AppendEntriesRequest and the protobuf type AppendEntriesRequestProto."""
 
 
 class AppendEntriesResponseConverter(Converter[AppendEntriesResponse, AppendEntriesResponseProto]):
-    """AppendEntriesResponse ⇄ AppendEntriesResponseProto."""
+    """Converts between AppendEntriesResponse and the protobuf type AppendEntriesResponseProto."""

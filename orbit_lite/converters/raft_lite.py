@@ -48,7 +48,7 @@ def _position(state: Fields) -> tuple[int, int] | None:
 
 
 class IntroductionConverter(Converter[Introduction, lite.IdentifyResponse]):
-    """Introduction ⇄ IdentifyResponse."""
+    """Converts a node's description of itself (`Introduction`) to and from an IdentifyResponse."""
 
     store = Field("store_id")
     position = Custom(["term", "last_index"], tuple, _position)
@@ -56,55 +56,55 @@ class IntroductionConverter(Converter[Introduction, lite.IdentifyResponse]):
 
 
 class PreVoteRequestConverter(Converter[PreVoteRequest, lite.BallotRequest]):
-    """PreVoteRequest ⇄ BallotRequest."""
+    """Converts between PreVoteRequest and the protobuf type BallotRequest."""
 
 
 class PreVoteResponseConverter(Converter[PreVoteResponse, lite.BallotResponse]):
-    """PreVoteResponse ⇄ BallotResponse."""
+    """Converts between PreVoteResponse and the protobuf type BallotResponse."""
 
 
 class TransferVoteRequestConverter(Converter[VoteRequest, lite.BallotRequest]):
-    """VoteRequest ⇄ BallotRequest, sent by a candidate that the leader chose."""
+    """Converts between VoteRequest and the protobuf type BallotRequest, sent by a candidate that the leader chose."""
 
 
 class TransferVoteResponseConverter(Converter[VoteResponse, lite.BallotResponse]):
-    """VoteResponse ⇄ BallotResponse."""
+    """Converts between VoteResponse and the protobuf type BallotResponse."""
 
 
 class SnapshotMetaConverter(Converter[SnapshotMeta, lite.SnapshotMeta]):
-    """SnapshotMeta ⇄ its message; the configuration travels as canonical JSON."""
+    """Converts a SnapshotMeta to and from its protobuf message, which has the configuration as canonical JSON."""
 
     configuration = Field(form=Form(encode_configuration, partial(domain, "", decode_configuration)))
 
 
 class InstallSnapshotRequestConverter(Converter[InstallSnapshotRequest, lite.InstallSnapshotRequest]):
-    """InstallSnapshotRequest ⇄ its message."""
+    """Converts Raft's InstallSnapshotRequest to and from its protobuf message."""
 
 
 class InstallSnapshotResponseConverter(Converter[InstallSnapshotResponse, lite.InstallSnapshotResponse]):
-    """InstallSnapshotResponse ⇄ its message."""
+    """Converts Raft's InstallSnapshotResponse to and from its protobuf message."""
 
 
 class TimeoutNowRequestConverter(Converter[TimeoutNowRequest, lite.TimeoutNowRequest]):
-    """TimeoutNowRequest ⇄ its message."""
+    """Converts Raft's TimeoutNowRequest to and from its protobuf message."""
 
 
 class TimeoutNowResponseConverter(Converter[TimeoutNowResponse, lite.TimeoutNowResponse]):
-    """TimeoutNowResponse ⇄ its message."""
+    """Converts Raft's TimeoutNowResponse to and from its protobuf message."""
 
 
 class ReadIndexRequestConverter(Converter[ReadIndexRequest, lite.ReadIndexRequest]):
-    """ReadIndexRequest ⇄ its message."""
+    """Converts Raft's ReadIndexRequest to and from its protobuf message."""
 
 
 class ReadIndexResponseConverter(Converter[ReadIndexResponse, lite.ReadIndexResponse]):
-    """ReadIndexResponse ⇄ its message."""
+    """Converts Raft's ReadIndexResponse to and from its protobuf message."""
 
     leader = Field("leader_id")
 
 
 class CommandsConverter:
-    """Commands that a follower forwards to the leader ⇄ ProposeRequest."""
+    """Converts the commands that a follower forwards to the leader to and from a ProposeRequest."""
 
     @staticmethod
     def to_proto(value: tuple[RaftCommand, ...]) -> lite.ProposeRequest:

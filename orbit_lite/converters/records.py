@@ -73,7 +73,7 @@ def unpack_texts(data: bytes) -> list[str]:
 
 
 def pack_change(change: Change, actor: str) -> bytes:
-    """Encode a change in the packed form of the log. Raises an error of UNWRITABLE.
+    """Encode an actor's change in the compact binary form of the Raft log. Raises an error listed in UNWRITABLE.
 
     Args:
         actor: the change's actor as text.
@@ -109,7 +109,7 @@ def _pack_extras(change: Change) -> bytes:
 
 
 def unpack_change(read: Read) -> Change:
-    """Decode a packed change, whose bytes come from calls of `read(size)`. Raises an error of UNREADABLE."""
+    """Decode an actor's change from its binary form, read by `read(size)`. Raises an error listed in UNREADABLE."""
     change = _blank()
     change.epoch, change.read, change.version, size, state, has_extras = _CHANGE.unpack(read(_CHANGE.size))
     texts = map(bytes.decode, read(size).split(END))
@@ -123,9 +123,9 @@ def unpack_change(read: Read) -> Change:
 
 
 def carry_change(packed: bytes, extent: Extent) -> Change:
-    """Return a Change that keeps its packed bytes, so that a coordinator can copy them into the log.
+    """Wrap the packed bytes of an actor's change in a Change, so that a coordinator can copy them into the log.
 
-    Only the actor and the numbers are decoded now. Raises ParseError, or an error of UNREADABLE.
+    Only the actor, the epoch and the versions are decoded now. Raises ParseError, or an error listed in UNREADABLE.
     """
     change = _blank()
     change.epoch, change.read, change.version, size, _, _ = _CHANGE.unpack_from(packed)
@@ -162,7 +162,7 @@ def _unpack_space(read: Read) -> tuple[str, SpaceChange]:
 
 
 def _flat(answers: Mapping[str, str]) -> list[str]:
-    """Return each call id, followed by its result."""
+    """Flatten results by call id into one list, in which each call id is followed by its result."""
     return [text for answer in answers.items() for text in answer]
 
 

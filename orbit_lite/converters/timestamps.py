@@ -16,9 +16,9 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 
 class TimestampConverter:
-    """datetime ⇄ betterproto's datetime for a google.protobuf.Timestamp, and datetime ⇄ Unix milliseconds (int64).
+    """Converts a datetime to and from betterproto's value for a Timestamp, and to and from Unix milliseconds (int64).
 
-    Errors name no field; the converter of the enclosing message adds it.
+    Errors name no field; the converter of the enclosing message adds the field's name.
     """
 
     @staticmethod

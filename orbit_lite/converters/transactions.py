@@ -49,13 +49,16 @@ __all__ = [
 
 
 class TransactionIdConverter(Converter[TransactionId, wire.TransactionIdProto], checked="id"):
-    """TransactionId ⇄ TransactionIdProto; created_at is in Unix milliseconds; 0 is the epoch, not "unset"."""
+    """Converts between TransactionId and the protobuf type TransactionIdProto.
+
+    `created_at` is sent in Unix milliseconds. 0 means the epoch, not "unset".
+    """
 
     coordinator = Field("coordinator_node")
 
 
 class TransactionTargetConverter:
-    """AddressableReference ⇄ Target, one recipient of a broadcast."""
+    """Converts between AddressableReference and the protobuf type Target, one recipient of a broadcast."""
 
     @staticmethod
     def to_proto(value: AddressableReference) -> wire.Target:
@@ -76,7 +79,7 @@ def reference_in(state: Fields, prefix: str, key_kinds: KeyKinds) -> Addressable
 
 
 class TransactionOperationConverter:
-    """TransactionOperation ⇄ TransactionOperationProto.
+    """Converts between TransactionOperation and the protobuf type TransactionOperationProto.
 
     The data fields hold JSON text. Orbit-RS sends "" for data that it could not write; that is an error here, not null.
     """
@@ -109,7 +112,7 @@ class TransactionOperationConverter:
 
 
 class TransactionVoteConverter(Converter[TransactionVote, wire.TransactionVoteProto]):
-    """TransactionVote ⇄ TransactionVoteProto."""
+    """Converts between TransactionVote and the protobuf type TransactionVoteProto."""
 
     type = Field("vote_type")
 
@@ -131,13 +134,13 @@ def _check_vote(vote: TransactionVote) -> None:
 
 
 class TransactionStateConverter(Converter[TransactionState, wire.TransactionStateProto]):
-    """TransactionState ⇄ TransactionStateProto."""
+    """Converts between TransactionState and the protobuf type TransactionStateProto."""
 
     type = Field("state_type")
 
 
 class TransactionMessageConverter:
-    """TransactionMessage ⇄ TransactionMessageProto. An unset oneof is an error."""
+    """Converts between TransactionMessage and the protobuf type TransactionMessageProto. An unset oneof is an error."""
 
     @staticmethod
     def to_proto(value: TransactionMessage) -> wire.TransactionMessageProto:

@@ -30,7 +30,7 @@ def main() -> None:
 
 
 def _write_wheel(arguments: list[str]) -> None:
-    """Write the stand-in, and print only its path, which a shell can pass to an installer."""
+    """Write the wheel that stands in for grpcio, and print only its path, which a shell can pass to an installer."""
     parser = argparse.ArgumentParser(prog="python -m orbit_lite.grpcio", usage=_USAGE)
     parser.add_argument(
         "--stand-in",

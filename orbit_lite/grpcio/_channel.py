@@ -42,7 +42,7 @@ class Future(api.Future):
 
 
 class _MultiThreadedRendezvous(BaseCall, api.RpcError, api.Call, Future):
-    """As in grpcio, one object is the call, its future, the iterator of its replies, and its error."""
+    """A synchronous client's call. As in grpcio, it is also a future, the iterator of the replies, and the error."""
 
     _rpc: ThreadRpc
 
@@ -217,7 +217,7 @@ class Channel(BaseChannel):
 
 
 class Promise(Future):
-    """A `grpc.Future` that wraps a `concurrent.futures.Future`, and raises grpcio's errors instead of its errors."""
+    """A `grpc.Future` that wraps a `concurrent.futures.Future`, but raises grpcio's timeout and cancellation errors."""
 
     def __init__(self) -> None:
         self.inner: concurrent.futures.Future[Any] = concurrent.futures.Future()

@@ -160,7 +160,7 @@ class Context:
             self._note(api.StatusCode.UNKNOWN, text)
 
     def _finish(self, error: OrbitError | None = None) -> None:
-        """Send the status: that of the transport's error, or else the handler's."""
+        """End the call with the status of `error`. Without an error, send the handler's status, by default OK."""
         self._call.closing += self._trailers.encode()
         if error is not None:
             self._call.finish(StatusReply(error.code, details_of(error)))
@@ -180,7 +180,7 @@ class Context:
 
 
 class _Requests(Iterator[Any]):
-    """The requests of a handler in a thread. Once it has asked for the first, the loop reads some ahead."""
+    """The request iterator of a handler that runs in a thread. After the first `next`, the event loop reads ahead."""
 
     def __init__(self, context: ThreadContext) -> None:
         self._context = context
@@ -291,7 +291,7 @@ class ThreadContext(Context, api.ServicerContext):
         self.abort(status.code, status.details)
 
     def _break(self, error: OrbitError) -> api.RpcError:
-        """End the call while the handler runs. Return the error for the handler."""
+        """End the call with `error` while its handler still runs. Return the exception to raise in the handler."""
         if self._unsent and self._thread == get_ident() and self.is_active():
             asyncio.run_coroutine_threadsafe(self._flush(), self._call.stream.loop).exception()
         self._error, self._is_cancelled = error, True
@@ -358,7 +358,10 @@ class ThreadContext(Context, api.ServicerContext):
                 self._unsent.popleft()  # only now, so that no reply follows one that has failed
 
     def _yield(self, reply: object) -> None:
-        """Send a reply, and return when it has left: the handler's next step may keep the GIL, and so stop the loop."""
+        """Send a reply, and block until it has been written to the socket.
+
+        Otherwise the handler's next step could hold the GIL, and keep the event loop from sending the reply.
+        """
         if not self.is_active():
             return
         data = self._serialize(reply)
@@ -379,7 +382,10 @@ class ThreadContext(Context, api.ServicerContext):
         return is_sent
 
     def _write(self, reply: object) -> None:
-        """Pass a reply of a non-blocking handler to the loop, whose thread may be the caller. None ends the call."""
+        """Queue a non-blocking handler's reply for the event loop to send. The reply None ends the call.
+
+        This may also be called in the event loop's own thread.
+        """
         if reply is None:
             self._has_returned = True
         elif self.is_active():

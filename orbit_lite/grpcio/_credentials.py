@@ -91,7 +91,10 @@ def composite_channel_credentials(channel_credentials: Any, *call_credentials: C
 
 
 def compute_engine_channel_credentials(call_credentials: CallCredentials) -> Any:
-    """Return TLS with the usual CAs. Google Cloud's clients ask for this everywhere; only DirectPath needs ALTS."""
+    """Return TLS credentials that trust the default CAs, combined with `call_credentials`.
+
+    Google Cloud's clients call this everywhere. TLS suffices for them, since only DirectPath needs ALTS.
+    """
     return composite_channel_credentials(ssl_channel_credentials(), call_credentials)
 
 

@@ -18,7 +18,7 @@ from orbit_lite.rpc.wire.headers import read_outcome
 
 
 def details_of(error: OrbitError) -> str:
-    """Return the details for an error that the transport has found on this side."""
+    """Return the `details()` text, in grpcio's words, for an error that was detected on this side of a call."""
     match error.__cause__:
         case StreamReset(by_peer=True, code=code):  # BigQuery Storage, Bigtable, Spanner and Weaviate resume
             words = f"Stream removed (Received RST_STREAM with error code {int(code)})"
@@ -49,7 +49,7 @@ def details_of_call(error: OrbitError, head: HeaderBlock | None, tail: HeaderBlo
 
 
 def describe(call: object, code: Any, details: Any, debug_error_string: Any) -> str:
-    """Return the text of a call that has ended, or of its error. ddtrace reads the status and details from it."""
+    """Return a finished call or its error as text, in grpcio's format. ddtrace parses this text for the status."""
     lines = [f"<{type(call).__name__} of RPC that terminated with:", f"\tstatus = {code}", f'\tdetails = "{details}"']
     if code is not api.StatusCode.OK:
         lines.append(f'\tdebug_error_string = "{debug_error_string}"')
@@ -69,7 +69,7 @@ class _RPCState:
 
 
 class _InactiveRpcError(api.RpcError, api.Call, api.Future):
-    """The error of a blocking call. It is no iterator: Google Cloud's clients would take it for a stream."""
+    """The error of a blocking call. It must not be iterable, or Google Cloud's clients would take it for a stream."""
 
     def __init__(self, state: object) -> None:
         super().__init__(state)

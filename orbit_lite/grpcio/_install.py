@@ -64,7 +64,7 @@ class _Finder(Loader):
         return self._modules[spec.name]
 
     def exec_module(self, module: ModuleType) -> None:
-        """Do nothing: the module has its members."""
+        """Do nothing: a stand-in module already has all its members when it is imported."""
 
     def find_distributions(self, context: Any = None) -> Iterator[Any]:
         """Yield a distribution `grpcio` if it is looked up by name. Without it, OpenTelemetry instruments nothing."""
@@ -92,6 +92,6 @@ def from_tools(name: str) -> Callable[[str], Any]:
 
 
 def _own_names(members: dict[str, Any]) -> list[str]:
-    """Return the public names of a module whose values this package defines."""
+    """Return the public names in a module's namespace whose values this package defines, and does not just import."""
     homes = {name: getattr(getattr(value, "func", value), "__module__", "") for name, value in members.items()}
     return sorted(name for name, home in homes.items() if home.startswith(_PACKAGE) and not name.startswith("_"))

@@ -167,7 +167,7 @@ def _handle_event(reply: object, state: _CallCore, response_deserializer: object
 
 
 def _is_older(ours: str, generator: str) -> bool:
-    """Return whether our version is older than that of a file's generator.
+    """Return whether our grpcio version is older than the version of grpcio-tools that has generated a file.
 
     Only major versions are compared, since generated files have used the same few names since 1.63.
     """
@@ -179,11 +179,13 @@ def _not_in_core(name: str) -> NoReturn:
 
 
 def _public(names: str, pattern: str | None = None) -> dict[str, Any]:
-    """Return public members of `aio`. Editors write imports from the modules where grpcio defines them.
+    """Return members of `aio` by name, to fill a stand-in for one of grpcio's private modules.
+
+    Programs import from those modules, because editors write such imports automatically.
 
     Args:
-        names: names with blanks between them.
-        pattern: the name of a class for each shape, such as "{}Call".
+        names: the names, separated by spaces.
+        pattern: a pattern such as "{}Call", which adds `UnaryUnaryCall` and the three other call shapes.
     """
     chosen = names.split()
     if pattern is not None:
@@ -310,5 +312,8 @@ def make_modules() -> dict[str, ModuleType]:
 
 
 def observe_servers() -> None:
-    """Let synchronous servers call the functions of `grpc._server`, which must have been imported."""
+    """Make synchronous servers run handlers through `grpc._server`, so that patches of that module see each call.
+
+    The module `grpc._server` must have been imported.
+    """
     _server._Server._thread_context = _ObservedContext

@@ -191,7 +191,7 @@ class Rpc:
             return END
 
     async def write(self, request: object, ahead: int = 0) -> bool:
-        """Send a request, or END. Return False if the call has ended before.
+        """Send a request, or end the request stream if `request` is END. Return False if the call ends first.
 
         Args:
             ahead: the bytes of requests that may stay queued when this returns.
@@ -238,7 +238,7 @@ class Rpc:
         return self.ends[0]
 
     def reply(self) -> Any:
-        """Return the only reply of a call that has ended, or END if it has failed."""
+        """Return the single reply of a call that has ended, or the sentinel END if the call has failed."""
         if self._reply is END and self.ends[0].code is OK and not self.method.server_streaming:
             for data in self._replies[:1]:
                 self._reply = self._deserialize(data)
@@ -249,7 +249,7 @@ class Rpc:
         return None if self._at == inf else max(0.0, self._at - monotonic())
 
     def when_done(self, callback: Callable[[], object]) -> bool:
-        """Run a callback on the loop at the end of the call, or return False if it has ended."""
+        """Register a callback for the event loop to run when the call ends. Return False if it has ended already."""
         self._callbacks.append(callback)
         if self.ends:
             with suppress(ValueError):  # the loop has just taken it
@@ -261,7 +261,7 @@ class Rpc:
         return self.end(Outcome(StatusCode.CANCELLED, WITHDRAWN, is_withdrawn=True))
 
     def end(self, outcome: Outcome) -> bool:
-        """End the call, or return False if it has ended."""
+        """End the call with this outcome, and return True. Return False if it already has another outcome."""
         if not self.ends:
             self.ends.append(outcome)
             self._on_loop(self._wrap_up)
@@ -314,7 +314,7 @@ class Rpc:
                 call_back(self._callbacks.pop(0))
 
     def _begin(self) -> None:
-        """Send a unary request at once if it can leave: if all goes well, the call needs no task."""
+        """Start the call. A small unary request is sent at once if possible; any other call starts a task."""
         link, target, now = self.link, self._target, monotonic()
         if self.ends:
             return
@@ -414,7 +414,10 @@ class Rpc:
             raise Unavailable(f"Getting metadata from plugin failed with error: {failure}")
 
     async def _call(self, course: Course, channel: PooledChannel) -> Outcome:
-        """Run a stream, or one attempt of a unary call. Raises an error that comes before the response's headers."""
+        """Run a streaming call, or one attempt of a unary call, and return its outcome.
+
+        An error before the response's headers is raised instead, so that the call can be retried.
+        """
         call = DrivenCall(course, channel, self.method, self._metadata)
         if (exchange := self._exchange) is not None:
             self._exchange = None

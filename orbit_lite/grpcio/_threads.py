@@ -57,9 +57,9 @@ def shared_loop() -> asyncio.AbstractEventLoop:
 
 
 def can_wait_for(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether this thread may block on the loop, because the loop keeps running meanwhile.
+    """Return whether this thread can block until the event loop has done some work, without a deadlock.
 
-    A finalizer may not: it can run in the loop's own thread, or after the loop has ended.
+    A finalizer often cannot: it may run in the loop's own thread, or after the loop has ended.
     """
     return running_loop() is not loop and not is_borrowing(loop) and not sys.is_finalizing() and not loop.is_closed()
 

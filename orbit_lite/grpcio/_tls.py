@@ -56,7 +56,7 @@ def _shared_context(roots: bytes | None, key: bytes | None, chain: bytes | None,
 
 
 def _names_of(key: bytes, chain: bytes) -> list[str]:
-    """Return the host names of a certificate. `ssl` parses one only in a handshake."""
+    """Return the host names of a certificate, by a TLS handshake in memory: `ssl` has no other way to parse it."""
     trusting, up, down = context_of(chain, None, None, is_server=False), ssl.MemoryBIO(), ssl.MemoryBIO()
     trusting.check_hostname = False
     trusting.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -22,7 +22,7 @@ from orbit_lite.http2.streams import Stream, closed
 
 
 class OutOfRange(ConfigurationError, ValueError):
-    """A setting of Http2Config is invalid. Programs catch it as either base."""
+    """A setting of Http2Config is invalid. Programs may catch this as ConfigurationError or as ValueError."""
 
 
 class _Head(HeadersReceived):

@@ -110,7 +110,7 @@ class Budgets:
         self.useful = 0
 
     def _refill(self) -> None:
-        """Refill the budgets for the streams that finished and the frames that were sent since the last refill."""
+        """Refill the peer's budgets in proportion to the streams finished and frames sent since the last refill."""
         finished, self.finished = self.finished, 0
         frames, self.frames_sent = self.frames_sent, 0
         if finished:
@@ -164,7 +164,7 @@ class Budgets:
         self._last_ping = now
 
     def late(self, size: int) -> None:
-        """Count DATA that arrives after its stream was reset as useful, as far as it may have been in flight then."""
+        """Count DATA for a stream that was reset as useful traffic, up to the bytes that were then still in flight."""
         excused = min(size, self.in_flight)
         self.in_flight -= excused
         self.useful += excused

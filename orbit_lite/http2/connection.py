@@ -445,7 +445,7 @@ class Connection:
     def credit(self, stream: Stream, size: int) -> None:
         """Return `size` bytes to the stream's window only. `took` does the same for the connection's window.
 
-        This is for a reader that does not buffer incomplete messages. A reader that does so calls `reopen` instead.
+        A reader that buffers incomplete messages must call `reopen` instead.
         """
         if stream.can_receive:
             stream.unreturned += size
@@ -468,7 +468,10 @@ class Connection:
                 self.credit(stream, 0)
 
     def _unlendable(self) -> int:
-        """Return the bytes of the request_budget that cannot be lent: the streams' windows, or all while sparing."""
+        """Return how many bytes of the request_budget cannot be lent to streams as extra flow-control window.
+
+        These are the ordinary windows of all streams, or the whole budget while memory is short (see `spare`).
+        """
         return (self.config.request_budget or 0) if self._is_sparing else self.held * self.stream_window
 
     def took(self, size: int) -> None:
@@ -493,14 +496,14 @@ class Connection:
             self._widen(stream, stream.unreturned)
 
     def _stretch(self, stream: Stream) -> None:
-        """Adjust the stream's next WINDOW_UPDATE, so that its window moves toward the size that fills the link."""
+        """Adjust a stream's next WINDOW_UPDATE, so that its window moves toward the bandwidth-delay product."""
         wish = 0 if self._is_sparing else self._needed_window() - self.stream_window
         if wish > 0 or self._lending is not None:
             lending = self._lending = self._lending or Lending(self.config.request_budget, self.reserve)
             stream.unreturned += lending.stretch(stream.id, wish, self._unlendable(), max(0, stream.unreturned))
 
     def _needed_window(self) -> int:
-        """Return the window that a stream needs to fill the link."""
+        """Return the flow-control window, in bytes, that one stream needs to use the network's full bandwidth."""
         if self.probe is not None:
             self._wished_window = max(self._wished_window, self.probe.needed)
         return self._wished_window

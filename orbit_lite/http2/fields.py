@@ -214,7 +214,9 @@ class HeaderMemory:
         self._left = _ROOM
 
     def learn(self, here: _Lexicon[T, K, V], key: K, size: int, value: V, table: T) -> _Lexicon[T, K, V]:
-        """Cache the result of encoding or decoding a block, and return the lexicon in which to look up the next block.
+        """Cache the result of encoding or decoding a header block. Return the `_Lexicon` for the next block.
+
+        A lexicon is the part of the cache that belongs to one state of HPACK's dynamic table.
 
         Args:
             here: the lexicon of the table with which the block was encoded or decoded.

@@ -114,7 +114,7 @@ class Lending:
         return change
 
     def end(self, stream_id: int) -> None:
-        """Take back all window that a finished stream has borrowed, for its message and as a stretch."""
+        """Take back all extra flow-control window of a finished stream: both its loan and its stretched window."""
         self.repay(stream_id)
         stretch = self._stretched.pop(stream_id, 0)
         self.lent -= stretch

@@ -122,7 +122,10 @@ class Responses:
     last: _Frame
 
     def read(self, h2: Connection, events: list[Event], data: bytes, begin: int, most: int) -> int:
-        """Read responses from `begin` on, and return where they end. `most` is ignored, since we asked for each."""
+        """Read responses from position `begin` on, and return where they end.
+
+        The limit `most` is ignored: a peer cannot send more responses than we have sent requests.
+        """
         first, last, at, streams = self.first, self.last, begin, h2.streams
         step, rest, read, read_last = first.size, last.size, first.read, last.read
         size = len(data) - rest

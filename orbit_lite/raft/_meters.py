@@ -24,7 +24,7 @@ _MAX_SILENCE: Final = 30.0
 
 
 class Meter:
-    """Counts and logs the progress of one transfer of a snapshot or of a machine's state.
+    """Counts and logs the progress of one transfer of a snapshot or of a state machine's state.
 
     Attributes:
         done: the bytes transferred so far.

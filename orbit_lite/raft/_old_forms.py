@@ -78,7 +78,7 @@ class _Store:
 def start(new: Callable[..., Awaitable[None]], self: RaftConsensus, transport: Any) -> Awaitable[None]:
     """Start consensus with an old `LiteRaftTransport` that lacks `fetch_state`, by adding a method that raises.
 
-    Otherwise it would count as a plain `RaftTransport`, and lose snapshots and forwarding.
+    Without that method, the transport would count as a plain `RaftTransport`, which has no snapshots or forwarding.
     """
 
     def fetch_state(target: NodeId, machine: str, index: int) -> NoReturn:
@@ -90,7 +90,7 @@ def start(new: Callable[..., Awaitable[None]], self: RaftConsensus, transport: A
 
 
 def proposal(machine: object, data: bytes | None, kind: str | None) -> tuple[str, bytes]:
-    """Return the machine and the data of a call of `propose` that names no machine."""
+    """Convert the arguments of the deprecated `propose(data)` to the name of a state machine and the command."""
     if machine is not None and (data is not None or isinstance(machine, str)):
         raise TypeError('propose takes the name of a state machine and a command, as in propose("ledger", b"…")')
     if data is None and machine is None:

@@ -196,7 +196,7 @@ class RaftConsensus:
 
     @property
     def founding(self) -> str:
-        """The cluster's `founding_id`; empty until this node knows it."""
+        """The id that tells this cluster from others of the same name; empty until this node knows it."""
         return "" if self._driver is None else self._driver.core.log.configuration.founding
 
     @property
@@ -221,7 +221,7 @@ class RaftConsensus:
 
     @property
     def lacks(self) -> str:
-        """Why this node does not have the whole state yet, and applies no entries; empty once it does."""
+        """The reason why this node lacks part of the replicated state, and applies no entries; "" if it has all."""
         if self._driver is None or not self._driver.replica.is_behind:
             return ""
         return self._driver.fetcher.waits or "it restores a snapshot"
@@ -256,7 +256,7 @@ class RaftConsensus:
         return "" if member is None else member.address
 
     def position(self) -> tuple[int, int]:
-        """Return the term and the last committed entry; zeros before `start`."""
+        """Return the current term and the commit index; (0, 0) before `start`."""
         return (0, 0) if self._driver is None else (self._driver.core.term, self._driver.core.commit)
 
     def status(self) -> RaftStatus:
@@ -501,7 +501,7 @@ class RaftConsensus:
             driver.wake()
 
     def _notify(self, node_id: NodeId) -> None:
-        """On the leader, send a member all committed entries without the usual delay, because a caller waits there."""
+        """On the leader, send a member all committed entries at once, because a caller on that member waits."""
         driver = self._running()
         driver.core._expect_read(node_id)
         driver.wake()
@@ -520,12 +520,12 @@ class RaftConsensus:
         return self._running().append(commands, sender)
 
     def send_state(self, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
-        """Yield a large machine's state in pieces, for another member. It contains at least the entry at `index`."""
+        """Yield a `LargeStateMachine`'s state in pieces, for another member. The state includes the entry `index`."""
         return self._running().states.send(machine, index)
 
     @property
     def _states(self) -> StateSource:
-        """The sender of this node's large states to other members. Raises ConfigurationError before `start`."""
+        """The object that sends `LargeStateMachine` states to members. Raises ConfigurationError before `start`."""
         return self._begun.states
 
     @property
@@ -538,9 +538,9 @@ class RaftConsensus:
         return replace(self.peers.introduction(), lacks=self.lacks)
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Raise ClusterMismatch unless the other node is a member, or members vouch for it.
+        """Raise ClusterMismatch unless a calling node is a member, or known members list it as a member.
 
-        Also raises WipedNode, and as `handle` does.
+        Raises WipedNode if the caller has lost its log store, and an OrbitError if this node has left consensus.
         """
         self._running().peers.admit(node_id, store)
 
@@ -554,9 +554,9 @@ class RaftConsensus:
 
     @old_calls.remember_peer
     async def remember_peer(self, node_id: NodeId, store: str) -> None:
-        """Save durably which log store a member has; until the member is removed, no other store is accepted.
+        """Save durably which log store a member has. No other store is accepted until the member is removed.
 
-        If two stores come at once, the first stays: see `store.peers`. Nodes that are not members are not noted.
+        If two different stores are reported at once, the first is kept: see `store.peers`. Non-members are ignored.
         """
         peers = self.peers
         try:

@@ -81,12 +81,15 @@ def as_failure_of(name: str, action: str) -> Iterator[None]:
 
 
 def version_name(machine: str, version: int) -> str:
-    """Return the name of the placeholder machine for one version of a machine's commands, such as `ledger.v2`."""
+    """Return the name of the placeholder machine for one version of a state machine's commands, such as `ledger.v2`."""
     return f"{machine}.v{version}"
 
 
 def _with_versions(machines: StateMachines) -> StateMachines:
-    """Return the machines, plus a placeholder machine for each command version above 1. Raises ConfigurationError."""
+    """Return the state machines, plus a placeholder machine for each command version above 1.
+
+    Raises ConfigurationError.
+    """
     complete = dict(machines)
     for name, machine in machines.items():
         newest = getattr(machine, "command_version", 1)
@@ -101,7 +104,7 @@ def _with_versions(machines: StateMachines) -> StateMachines:
 
 @dataclass(eq=False, repr=False)
 class Frozen:
-    """The state of all machines at one log index, captured so that another thread can write it to a snapshot."""
+    """The state of all state machines at one log index, captured so that another thread can write it to a snapshot."""
 
     index: int
     term: int
@@ -114,9 +117,9 @@ class Frozen:
         self._digest = blake2b(digest_size=32)
 
     def parts(self) -> Iterator[bytes]:
-        """Return the snapshot in parts of about a megabyte, never more of it in memory. Call it once, in any thread.
+        """Yield the snapshot in parts of about a megabyte, so that it is never in memory as a whole.
 
-        Raises InternalError when a machine fails.
+        Call this once, in any thread. Raises InternalError when a state machine fails.
         """
         part = bytearray()
         for piece in self._pieces():
@@ -156,7 +159,7 @@ class Loaded:
     """A snapshot that was read into memory, and is ready to be restored.
 
     Attributes:
-        states: the state of each ordinary machine, by name.
+        states: the state of each ordinary state machine, by name.
         last: the index of each large machine's last entry, by name.
     """
 
@@ -178,7 +181,7 @@ class Machines:
     """
 
     def __init__(self, machines: StateMachines, *, max_sessions: int) -> None:
-        """Check the names and versions of the machines. Raises ConfigurationError."""
+        """Check the names and versions of the state machines. Raises ConfigurationError."""
         machines = _with_versions(machines)
         #: Versions that this node applies, but does not offer. So no member begins to use them.
         self._withheld = {kind for machine in machines.values() for kind in getattr(machine, "_withheld", ())}
@@ -208,7 +211,7 @@ class Machines:
 
     @property
     def kinds(self) -> frozenset[str]:
-        """Kinds of entries that this node tells others it can apply."""
+        """The kinds of log entries that this node tells its peers it can apply, mostly names of state machines."""
         return _OWN | (self._machines.keys() - self._withheld)
 
     @property
@@ -217,7 +220,10 @@ class Machines:
         return self._sessions
 
     def check_end(self, last_index: int) -> None:
-        """Raise ClusterMismatch when a machine's own state has more entries than the log: it belongs to another log."""
+        """Raise ClusterMismatch if a state machine's file has applied entries beyond the log's `last_index`.
+
+        Such a file belongs to another log.
+        """
         for name, machine in self.large.items():
             if machine.applied_index > last_index:
                 raise ClusterMismatch(
@@ -237,10 +243,10 @@ class Machines:
         return ""
 
     def apply(self, entry: LogEntry) -> bytes | OrbitError:
-        """Apply the entry. Return the result, or the error that concerns only this proposal.
+        """Apply a log entry to its state machine. Return the result, or an error that concerns only this proposal.
 
-        Raises InternalError when the machine failed. This node must stop then: replicas that fail differently have
-        different states.
+        Raises InternalError when the state machine has failed. This node must stop then: replicas that fail differently
+        have different states.
         """
         if entry.index != self.index + 1:
             raise InternalError(f"entry {entry.index} is to be applied after {self.index}")
@@ -283,7 +289,7 @@ class Machines:
         return result
 
     def _missing(self, name: str) -> str:
-        """Describe a machine that the cluster uses and this node lacks."""
+        """Describe a state machine that the cluster uses and this node lacks."""
         text = f"state machine {name!r}, which this node does not have"
         machine, _, version = name.rpartition(".v")
         if machine in self._machines and version.isdigit():
@@ -293,7 +299,7 @@ class Machines:
     # ------------------------------------------------------------ snapshots
 
     def freeze(self, configuration: Configuration, *, for_first_release: bool = False) -> Frozen:
-        """Capture the current state of the machines, to be written to a snapshot later.
+        """Capture the current state of the state machines, to be written to a snapshot later.
 
         Args:
             configuration: the configuration in force at the last applied entry.
@@ -315,7 +321,7 @@ class Machines:
         return Frozen(self.index, self.term, configuration, states, dict(self._last))
 
     def sync(self) -> None:
-        """Make the files of the large machines durable, in any thread. Raises InternalError when one fails."""
+        """Make the file of each `LargeStateMachine` durable. Any thread may call this. Raises InternalError."""
         for name in tuple(self._last):  # it may grow meanwhile
             with as_failure_of(name, "write its file"):
                 self.large[name].sync()
@@ -341,12 +347,15 @@ class Machines:
         return Loaded(meta, sessions, states, last)
 
     def lacking(self, loaded: Loaded) -> dict[str, LargeStateMachine]:
-        """Return the large machines whose files lack entries that the snapshot covers: the log no longer has them."""
+        """Return each `LargeStateMachine` whose file is older than the snapshot `loaded`, by name.
+
+        These cannot catch up from the log, which no longer has the entries that they lack.
+        """
         large = self.large
         return {name: large[name] for name, last in loaded.last.items() if large[name].applied_index < last}
 
     def restore(self, loaded: Loaded) -> None:
-        """Set the machines to a snapshot. Raises InternalError when one fails."""
+        """Set the state machines to a snapshot. Raises InternalError when one fails."""
         index = loaded.meta.index
         for name, state in loaded.states.items():
             machine = self._machines[name]
@@ -359,7 +368,7 @@ class Machines:
 
 
 def _joined(state: bytes | Iterable[bytes]) -> Iterator[bytes]:
-    """Yield a state as one piece, in the thread that writes the snapshot."""
+    """Yield a state machine's snapshot as one piece. The pieces are joined lazily, in the thread that writes them."""
     yield state if isinstance(state, bytes) else b"".join(state)
 
 
@@ -374,12 +383,15 @@ def _named_head(number: int, name: str, size: int) -> bytes:
 
 
 def machines_in(parts: Iterable[bytes], size: int) -> set[str]:
-    """Return the names of the machines in a snapshot of this size. Raises ParseError."""
+    """Return the names of the state machines in a snapshot of this size. Raises ParseError."""
     return {name for _, name, _ in _pieces(_Bytes(parts, size))} - {_SESSIONS}
 
 
 def large_machines_in(parts: Iterable[bytes], size: int) -> dict[str, int]:
-    """Return the last entry of each large machine that a snapshot of this size covers. Raises ParseError."""
+    """Read a snapshot of `size` bytes, and return the last log index of each `LargeStateMachine` in it, by name.
+
+    Raises ParseError.
+    """
     pieces = _pieces(_Bytes(parts, size))
     return {name: _index_in(name, piece) for number, name, piece in pieces if number == _LARGE}
 
@@ -392,7 +404,10 @@ def _index_in(name: str, piece: bytes) -> int:
 
 
 def _pieces(data: _Bytes) -> Iterator[tuple[int, str, bytes]]:
-    """Yield each piece with its owner's number and name. Raises ParseError."""
+    """Yield each piece of a snapshot as its type number, its owner's name and its bytes. Raises ParseError.
+
+    The owner is a state machine, or the table of client sessions.
+    """
     if (magic := data.take(len(_MAGIC))) != _MAGIC:
         if magic[:-1] == _MAGIC[:-1] and magic[-1]:
             check_format("the snapshot", magic[-1], _FORMAT, ParseError)

@@ -1,4 +1,4 @@
-"""The state of a large machine in pieces: in transit to another member, and in a file."""
+"""The state of a large state machine in pieces: in transit to another member, and in a file."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ END: Final = _SIZE.pack(_NO_SIZE)
 
 @dataclass(frozen=True, slots=True)
 class StatePiece:
-    """One message in the stream that carries a large machine's state to a member that lacks it.
+    """One message in the stream that carries a large state machine's state to a member that lacks it.
 
     Attributes:
         index: the last log entry that the state contains. 0 in a keep-alive, while the sender prepares the state.
@@ -37,7 +37,7 @@ class StatePiece:
 
 @dataclass(frozen=True, slots=True)
 class SizedPieces(Iterator[bytes]):
-    """An iterator over the pieces of a machine's state, whose total size is known in advance.
+    """An iterator over the pieces of a state machine's state, whose total size is known in advance.
 
     Attributes:
         pieces: the underlying iterator.
@@ -54,23 +54,23 @@ class SizedPieces(Iterator[bytes]):
 
 
 def size_of(pieces: Iterator[bytes]) -> int:
-    """Return the bytes of all pieces; 0 if they are unknown."""
+    """Return the total size of a state's pieces in bytes, or 0 if the iterator does not know it."""
     return pieces.size if isinstance(pieces, SizedPieces) else 0
 
 
 def close(pieces: Iterator[bytes]) -> None:
-    """Close an iterator over a state's pieces, so that the machine releases its resources for the unread pieces."""
+    """Close an iterator over a state's pieces, so that the state machine frees its resources for unread pieces."""
     if isinstance(pieces, Generator | SizedPieces):
         pieces.close()
 
 
 def head_of(piece: bytes) -> bytes:
-    """Return the piece's header in a file."""
+    """Return the length prefix that precedes a piece of a state machine's state in a file."""
     return _SIZE.pack(len(piece))
 
 
 def pieces_in(file: IO[bytes]) -> Iterator[bytes]:
-    """Yield the pieces from the file's position to END. Raises ParseError when the file ends earlier."""
+    """Yield a state's length-prefixed pieces from a file, up to the marker END. Raises ParseError if END is missing."""
     while (head := file.read(_SIZE.size)) != END:
         (size,) = _SIZE.unpack(head) if len(head) == _SIZE.size else (_NO_SIZE,)
         piece = file.read(size) if size != _NO_SIZE else b""

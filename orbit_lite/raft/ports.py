@@ -46,7 +46,7 @@ __all__ = [
 class StateMachine(Protocol):
     """Replicated state. It must be deterministic: equal commands in equal order give equal states and results.
 
-    A machine that learns new commands may have an attribute `command_version`: 2, then 3 and so on. Propose those
+    A state machine that learns new commands may have an attribute `command_version`: 2, then 3 and so on. Propose those
     commands with that `version`, and none reaches a member that does not know it.
     """
 
@@ -289,7 +289,7 @@ class LiteRaftTransport(RaftTransport, Protocol):
         ...
 
     def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
-        """Ask a member for a large machine's state that contains at least the entry at index; see `StatePiece`."""
+        """Ask a member for a `LargeStateMachine`'s state that includes the entry `index`; see `StatePiece`."""
         ...
 
     async def update_node_address(self, node_id: NodeId, address: str) -> None:

@@ -140,7 +140,10 @@ class Proposals:
                 settle([proposal], outcome)
 
     def _give_up_earlier_terms(self, index: int) -> None:
-        """Fail the proposals of earlier terms after this index: the entry at index has a later term."""
+        """Fail the proposals of earlier terms that wait for entries after `index`.
+
+        They cannot commit any more, because the entry at `index` has a later term.
+        """
         for place in [place for place in self._waiting if place > index]:
             for result in self._waiting[place]:
                 if result.term < self._term:
@@ -154,7 +157,7 @@ class Proposals:
             self._waiting[index] = kept
 
     def skipped(self, index: int) -> None:
-        """Fail the callers up to index: a snapshot replaced these entries, so their results are unknown here."""
+        """Fail the proposals that wait for entries up to `index`. A snapshot replaced those, without their results."""
         self._recent.clear()
         for skipped in [waiting for waiting in self._waiting if waiting <= index]:
             for result in self._waiting.pop(skipped):

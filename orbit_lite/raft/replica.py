@@ -138,7 +138,8 @@ class Replica:
     def check_room(self) -> None:
         """Raise ProposalDropped when too many entries in memory wait for a restore, or for a slow state machine.
 
-        The entries up to a received state do not count: it can only be restored once the log has them.
+        Entries that a state fetched from another member already covers do not count. They must be accepted, since that
+        state can be restored only once the log has them.
         """
         if not self.is_behind and self._time_left > 0:
             return
@@ -193,8 +194,8 @@ class Replica:
     def begin_snapshot(self) -> None:
         """Start a snapshot, unless nothing is new, `hold_log` is active, or another snapshot is written or restored.
 
-        If ours were written after a leader's snapshot, it would replace that and leave a gap. Raises InternalError if a
-        state machine fails.
+        A snapshot of ours must not overwrite a newer snapshot from the leader, which would leave a gap before the log.
+        Raises InternalError if a state machine fails.
         """
         index = self.machines.index
         is_new = index != self._snapshot_index and not self.is_behind and not self.holders
@@ -205,9 +206,10 @@ class Replica:
             self.writing = self.spawn(self._write(frozen))
 
     async def _write(self, frozen: Frozen) -> None:
-        """Move the snapshot into the store part by part, so that log entries are written and applied in between.
+        """Write a snapshot to the store part by part, so that log entries can be written and applied in between.
 
-        The log is compacted after that, so the large machines must have the dropped entries in their files.
+        The log is compacted afterwards. So each `LargeStateMachine` first syncs its file, which must have the entries
+        that the log drops.
         """
         core = self.core
         try:
@@ -246,7 +248,10 @@ class Replica:
         self._replacing = None
 
     async def _restore(self, meta: SnapshotMeta) -> bool:
-        """Set the state machines to a snapshot. Return False when a newer one has replaced it: that one comes next."""
+        """Restore the state machines from a snapshot, and return True.
+
+        Return False if a newer snapshot has replaced it meanwhile. The newer snapshot is restored next.
+        """
         load = partial(self.machines.load, meta, parts_of(self.store, meta))
         try:
             loaded = await asyncio.get_running_loop().run_in_executor(None, load)

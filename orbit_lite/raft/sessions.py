@@ -193,10 +193,11 @@ class FirstSeen:
 
 
 class OwnSession:
-    """A session in which a node numbers the proposals that name no client.
+    """A client session that the node itself uses, to number the proposals whose callers name no client.
 
-    Its name outlives the process, so that restarts do not fill the table. Earlier processes may have used numbers that
-    this node has not applied yet. So it leaves a huge gap of random size after the last such number that it knows.
+    The session keeps its name across restarts, so that restarts do not fill the table of sessions. An earlier process
+    may have used sequence numbers that this node has not applied yet. To avoid those numbers, the session skips a huge
+    random range after the last number that it knows.
     """
 
     def __init__(self, name: str, gap: int) -> None:
@@ -214,10 +215,10 @@ class OwnSession:
         return True
 
     def begin(self, table: Sessions, commit: int) -> tuple[int, int]:
-        """Return `seq` and `since` for a new proposal. Call `end` when it will not be retried any more.
+        """Return the arguments `seq` and `since` for a new proposal. Call `end` when it will not be retried any more.
 
-        `since` is that of the oldest pending proposal. With a later index, the new proposal could recreate a forgotten
-        session, in which a retry of the oldest proposal would be applied a second time.
+        `since` is the commit index from when the oldest pending proposal began. With a later index, the new proposal
+        could recreate a forgotten session, in which a retry of the oldest proposal would be applied a second time.
 
         Args:
             commit: the node's commit index.

@@ -146,6 +146,6 @@ class StoreThread(Executor):
 
 
 def _places_work(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether the loop decides itself where work runs, for example in virtual time. uvloop does not."""
+    """Return whether the event loop overrides `run_in_executor`, as a loop with virtual time does. False for uvloop."""
     base = asyncio.BaseEventLoop
     return isinstance(loop, base) and type(loop).run_in_executor is not base.run_in_executor

@@ -1,4 +1,4 @@
-"""Sends the states of large machines to members that lack them, and fetches them from members.
+"""Sends the states of large state machines to members that lack them, and fetches them from members.
 
 Snapshots of the log do not contain these states, see `LargeStateMachine`. So a node that joins, falls behind the log or
 loses a machine's file asks one member after the other until it has the whole state.
@@ -65,7 +65,7 @@ async def in_thread(work: Callable[[], T]) -> T:
 
 
 class StateSource:
-    """Sends the states of this node's large machines to members that lack them.
+    """Sends the states of this node's large state machines to members that lack them.
 
     Args:
         check: raises an error if the node cannot send states any more.
@@ -82,11 +82,14 @@ class StateSource:
         self._sending = 0
 
     def send(self, name: str, index: int) -> AsyncGenerator[StatePiece, None]:
-        """Yield a machine's state, which contains at least the entry at index. Raises ClusterError if there is none."""
+        """Yield a state machine's state, which contains at least the entry at index.
+
+        Raises ClusterError if there is none.
+        """
         return unless_stalled(self._send(name, index))
 
     def check_whole(self, name: str) -> None:
-        """Raise ClusterError if the machine is being restored, because its `snapshot` could then be incomplete."""
+        """Raise ClusterError if the state machine is being restored, since its `snapshot` could be incomplete."""
         if name in self.restoring:
             raise ClusterError(f"{self._node_id} gets the state of {name!r} itself", code=Status.UNAVAILABLE)
 
@@ -145,7 +148,7 @@ class StateSource:
 
 
 class StateFetcher:
-    """Fetches the states that this node's large machines lack from other members.
+    """Fetches the states that this node's large state machines lack from other members.
 
     Args:
         source: this node's sender of states, which must know of each restore and keeps the progress meters.
@@ -162,13 +165,13 @@ class StateFetcher:
 
     @property
     def waits(self) -> str:
-        """A description of the state that the node is waiting for; empty when no machine lacks its state."""
+        """A description of the state that the node is waiting for; empty when no state machine lacks its state."""
         if self._meter is not None and self._meter.told:
             return f"it gets {self._meter.subject}: {self._meter.told}"  # the log also gets each change of this
         return self._waits
 
     async def fetch(self, name: str, machine: LargeStateMachine, last: int) -> None:
-        """Ask the other members until one has sent the machine's state with the entry `last`, and restore it.
+        """Ask the other members until one has sent the state machine's state with the entry `last`, and restore it.
 
         Raises StoreCorrupt when there is no other member, and InternalError when the machine fails.
         """
@@ -186,7 +189,11 @@ class StateFetcher:
         self._core.hesitate(loop.time(), is_reluctant=False)
 
     async def _ask_all(self, name: str, machine: LargeStateMachine, last: int) -> tuple[str, float]:
-        """Ask each member once. Return why the machine still lacks its state or "", and the seconds until a retry."""
+        """Ask each member in turn for a state machine's state, until one member sends it.
+
+        Returns:
+            The reason why no state has arrived, or "" on success; and the seconds to wait before another try.
+        """
         reasons = []
         pause = _PAUSE
         for transport, peer in self._sources(name, last):
@@ -207,7 +214,7 @@ class StateFetcher:
     async def _receive(
         self, name: str, machine: LargeStateMachine, last: int, peer: NodeId, answer: AsyncGenerator[StatePiece, None]
     ) -> None:
-        """Restore a machine from the stream of pieces that one member sends. Raises as `_restore` does."""
+        """Restore a state machine from the stream of pieces that one member sends. Raises as `_restore` does."""
 
         async def await_log() -> None:
             self.index = arrival.index
@@ -258,7 +265,7 @@ class _MachineFailed(Exception):
 
 
 class _Arrival:
-    """Reads and checks the stream in which one member sends a machine's state.
+    """Reads and checks the stream in which one member sends a state machine's state.
 
     Args:
         last: the log entry that the state must contain.
@@ -331,7 +338,7 @@ def _add(digest: blake2b, piece: bytes) -> None:
 
 
 def _restore(name: str, machine: LargeStateMachine, arrival: _Arrival, pieces: Iterator[bytes]) -> None:
-    """Restore a large machine from arriving pieces, and make its new state durable.
+    """Restore a large state machine from arriving pieces, and make its new state durable.
 
     Raises _MachineFailed if the machine is at fault, and OrbitError or OSError if another attempt may succeed.
     """
@@ -361,7 +368,7 @@ def _restore(name: str, machine: LargeStateMachine, arrival: _Arrival, pieces: I
 
 
 def _skip(pieces: Iterator[bytes]) -> None:
-    """Read the pieces that a machine has left, so that it is known whether all have arrived."""
+    """Read and discard the pieces that a state machine has left unread, to learn whether all of them have arrived."""
     with suppress(OrbitError, OSError):
         for _ in pieces:
             pass

@@ -133,7 +133,10 @@ def _parts(store: str) -> tuple[str, int, str]:
 
 
 def is_news(remembered: str | None, store: str) -> bool:
-    """Return whether `store` should replace the remembered name: none is known, or it is a later incarnation."""
+    """Return whether to save `store` as the name of a member's log store, in place of `remembered`.
+
+    That is so if no name is remembered, or if `store` names a later incarnation (start) of the same store.
+    """
     if remembered is None or remembered == store:
         return remembered is None
     (known_id, known_number, _), (store_id, number, _) = _parts(remembered), _parts(store)

@@ -151,7 +151,7 @@ class Scope(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Limited:
-    """The scope that `deadline_scope` creates. It has its own deadline, and takes the rest from `around`."""
+    """The scope that `deadline_scope` creates: a new deadline, with the enclosing scope's call, caller and metadata."""
 
     has_ended: ClassVar[bool] = False
     deadline: Deadline | None
@@ -219,7 +219,7 @@ enter_call: Callable[[Scope], object] = _scope.set
 
 @contextmanager
 def call_scope(call: CallContext) -> Iterator[None]:
-    """Make `call` the current call within the block. Only its deadline then limits calls made there."""
+    """Make `call` the current call within the block. Outgoing calls there get its deadline, not an enclosing one."""
     token = _scope.set(call)
     try:
         yield
@@ -229,10 +229,13 @@ def call_scope(call: CallContext) -> Iterator[None]:
 
 @contextmanager
 def deadline_scope(deadline: Deadline | None, *, inherit: bool = True) -> Iterator[Deadline | None]:
-    """End every call within the block by `deadline`, or by the enclosing scope's deadline if that is earlier.
+    """Limit every call within the block to `deadline`, or to the enclosing scope's deadline if that is earlier.
 
-    Yields the deadline in force. inherit=False ignores the enclosing scope: a server's handlers run in a copy of the
-    context in which the server was started, and that context's deadline is not theirs.
+    Yields the deadline in force.
+
+    Args:
+        inherit: False ignores the enclosing scope's deadline. A server needs this: its handlers run in a copy of the
+            context in which the server was started, and must not get that context's deadline.
     """
     around = _scope.get()
     effective = Deadline.min(deadline, current_deadline()) if inherit else deadline

@@ -14,7 +14,7 @@ __all__ = ["Deadline"]
 
 @dataclass(slots=True, order=True, unsafe_hash=True)  # a frozen one would take three times as long to create
 class Deadline:
-    """A point in time, in seconds of `time.monotonic()`. The earlier of two is the smaller. Never changed."""
+    """An immutable point in time, in seconds of `time.monotonic()`. An earlier deadline compares as smaller."""
 
     at: float
 

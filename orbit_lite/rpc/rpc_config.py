@@ -114,7 +114,10 @@ class TransportConfig(Config):
 
 
 def toward_nodes(config: TransportConfig) -> TransportConfig:
-    """Return the settings for calls to nodes. Nodes permit PINGs at the default interval, so all are sent."""
+    """Return `config` adapted for calls to orbit-lite nodes: keep-alive PINGs are sent at every interval.
+
+    With the default interval, a client otherwise rations its PINGs, since other servers may forbid that rate.
+    """
     if isinstance(config.keep_alive_interval, DefaultInterval):
         return replace(config, keep_alive_interval=float(config.keep_alive_interval))
     return config

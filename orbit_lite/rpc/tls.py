@@ -138,10 +138,12 @@ class FixedCredentials:
 
 
 def client_context(cafile: str | None = None) -> ssl.SSLContext:
-    """Return a context that trusts the CAs in the file; without one, the system's, or SSL_CERT_FILE and SSL_CERT_DIR.
+    """Return a client's TLS context that trusts the CAs in `cafile`. Raises OSError.
 
-    It accepts the same chains on every Python. 3.13 would refuse a CA from a plain `openssl req -x509`, and earlier
-    versions an intermediate CA without its root. Clients in Go, such as etcdctl, accept both. Raises OSError.
+    Without a file, it trusts the system's CAs, or the CAs that SSL_CERT_FILE and SSL_CERT_DIR name.
+
+    The context accepts the same chains on every Python. By default, 3.13 refuses a CA from a plain `openssl req -x509`,
+    and earlier versions refuse an intermediate CA without its root. Clients in Go, such as etcdctl, accept both.
     """
     context = ssl.create_default_context(cafile=cafile)
     if cafile is None:
@@ -151,9 +153,9 @@ def client_context(cafile: str | None = None) -> ssl.SSLContext:
 
 
 def default_trust(cafile: str | None = None) -> Hashable:
-    """Return a key for sharing the result of `client_context`, since parsing a system's CAs takes some 30 ms.
+    """Return a cache key for the TLS context of `client_context`, since parsing a system's CAs takes some 30 ms.
 
-    The key changes with the variables that name the CAs, and with the time or size of their file.
+    The key changes with the environment variables that name the CAs, and with the time or size of the CA file.
     """
     paths = ssl.get_default_verify_paths()
     version = None

@@ -75,10 +75,10 @@ class CallTracing(Tracing):
             return reply
 
     def stream(self, endpoint: Endpoint) -> Interceptor:
-        """Return an interceptor for a call with a stream of messages.
+        """Return an interceptor that records a span for a client's streaming call.
 
-        The span is not the current one within the call: a generator that makes the call would leave it behind in the
-        code that iterates.
+        The span does not become the current span. If a generator makes the call, the span would otherwise leak into the
+        code that iterates the generator.
         """
         return partial(self._stream, endpoint)
 

@@ -155,7 +155,7 @@ class DictWriter:
         return _WRITER.single(field, value, field.name, MAX_DEPTH)
 
     def _columns_of(self, cls: Any) -> dict[str, _Column]:
-        """Return the columns by the names of their fields, in the order of the dataclass."""
+        """Return how to write each field of a class (its `_Column`), by field name, in the dataclass's order."""
         plan = plan_of(cls)  # raises for a class that is no message
         if "_orbit_columns" not in vars(cls):
             cls._orbit_columns = {}

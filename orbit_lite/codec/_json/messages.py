@@ -92,7 +92,10 @@ def member(path: str, name: object) -> str:
 
 
 def hint(name: object, known: Iterable[str]) -> str:
-    """Return the end of an error about an unknown name: the closest known name, or all names if they are few."""
+    """Return a suggestion to append to the error text for an unknown name.
+
+    It has the closest known name, or else all known names if they are few. Otherwise it is empty.
+    """
     known = list(dict.fromkeys(known))
     if close := difflib.get_close_matches(str(name)[:100], known, 1):
         return f"; did you mean {close[0]}?"

@@ -101,7 +101,7 @@ class PlainJson(WellKnown):
 
 
 class PlainDict(PlainJson):
-    """The base of Struct."""
+    """The base class of Struct. It converts plain Python values in `fields` to Value messages."""
 
     def __post_init__(self) -> None:
         # betterproto's `Struct.from_dict` keeps plain values in `fields`, and `converted` brings them here.

@@ -66,7 +66,7 @@ class _Call(BaseCall):
 
 
 async def or_cancel(call: Any, work: Awaitable[Any]) -> Any:
-    """Return the result of the work. If the task is cancelled, cancel the call."""
+    """Await `work` and return its result. If the awaiting task is cancelled, cancel `call` too."""
     try:
         return await work
     except asyncio.CancelledError:

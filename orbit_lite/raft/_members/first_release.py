@@ -1,8 +1,9 @@
 """Lets a cluster upgrade from the first release, f0ac31c, which knows none of the later formats.
 
-That release takes a store whose name has an incarnation for a lost store, refuses commands with `since`, and reads only
-snapshots that have one piece of each machine. So a node whose store that release wrote uses none of these formats until
-every member has said that it runs a later release. Until then the node can also be rolled back to the first release.
+That release mistakes a store whose name has an incarnation for a lost store, refuses commands with `since`, and reads
+only snapshots that have one piece for each state machine. So if that release has written a node's store, the node uses
+none of these formats until every member has said that it runs a later release. Until then the node can also be rolled
+back to the first release.
 """
 
 from __future__ import annotations
@@ -44,9 +45,9 @@ async def await_upgrade(
     transport: RaftTransport,
     in_thread: Callable[[Callable[[], Any]], Awaitable[Any]],
 ) -> None:
-    """Wait until all members run a later release, and note that in the store.
+    """Wait until no member runs the first release (f0ac31c) any more, and record that in the log store.
 
-    With a transport that cannot ask them, the node keeps to the first release's formats.
+    If the transport cannot ask the members, return at once. The node then keeps using the first release's formats.
     """
     if not isinstance(store, _InheritedStore) or not isinstance(transport, AskingTransport):
         return

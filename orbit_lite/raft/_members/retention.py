@@ -88,7 +88,7 @@ class KeepingStore(Protocol):
         ...
 
     def _space(self) -> LogSpace:
-        """Return the size of the log, and the room for it."""
+        """Return the log's size on disk, and the disk space that is available to the log."""
         ...
 
 
@@ -114,7 +114,7 @@ class Retention:
         in_store_thread: runs a function in the store's thread.
         spawn: starts a task whose failure is the node's failure.
         wake: makes the driver ask the core for new work.
-        state_bytes: returns the size of the large machines' files, as far as it is known. It may block.
+        state_bytes: returns the size of the large state machines' files, as far as it is known. It may block.
     """
 
     core: RaftCore
@@ -137,7 +137,10 @@ class Retention:
         self._reading: set[NodeId] = set()
 
     async def write_snapshot(self, meta: SnapshotMeta, first_index: int) -> None:
-        """Replace the store's snapshot with the draft. Keep the entries before `first_index` that members need."""
+        """Replace the store's snapshot with the newly written draft, and compact the log before `first_index`.
+
+        Entries that lagging members still need stay on disk.
+        """
         store = self.store
         if self._first_needed(first_index) >= first_index and not self.keeps_entries():
             await self.in_store_thread(partial(store.write_snapshot, meta, first_index=first_index))
@@ -161,7 +164,10 @@ class Retention:
         return max(self.store._first_index, self._readable_from)
 
     def batch(self, follower: NodeId, first: int) -> KeptBatch | None:
-        """Return the entries from `first` on if they were read from the disk. Otherwise start reading; return None."""
+        """Return a follower's next batch of entries, from index `first` on, if it has been read from the disk.
+
+        Otherwise start to read the batch in the background, and return None.
+        """
         batch = self._batches.get(follower, {}).get(first)
         if batch is None and follower not in self._reading:
             self._reading.add(follower)
@@ -206,7 +212,7 @@ class Retention:
                 member.is_catching_up = True
 
     def _first_needed(self, first_index: int) -> int:
-        """Return the oldest entry to keep, if the log in memory begins at first_index."""
+        """Return the index of the oldest entry to keep on disk, if the log in memory begins at `first_index`."""
         self._follow_members()
         needed = first_index
         for member in self._members.values():
@@ -284,7 +290,7 @@ class Retention:
         return space.used > limit_of(space, self.state_bytes())
 
     def _give_up_members(self) -> None:
-        """Keep nothing more for the members whose next entry was dropped: each of them needs a copy anyway."""
+        """Stop keeping log entries for members whose next entry was deleted: they need a copy of the state anyway."""
         for node_id, member in self._members.items():
             if member.has is not None and member.has < self.store._first_index:
                 if member.has and (self._keeps_for_all or member.is_catching_up):

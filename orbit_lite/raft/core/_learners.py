@@ -18,7 +18,10 @@ __all__ = ["note_commit", "why_behind"]
 
 
 def note_commit(raft: RaftState, leadership: Leadership) -> None:
-    """Remember the commit index for an election timeout. Call this with each heartbeat while there are learners."""
+    """Record the current commit index, and drop the records that are older than an election timeout.
+
+    Call this with each heartbeat while there are learners.
+    """
     commits = leadership.recent_commits
     commits.append((raft.now, raft.commit))
     while commits[0][0] < raft.now - raft.config.election_timeout_min:
@@ -26,7 +29,7 @@ def note_commit(raft: RaftState, leadership: Leadership) -> None:
 
 
 def why_behind(raft: RaftState, leadership: Leadership, node_id: NodeId) -> str:
-    """Return why a node is not a learner that keeps up; empty if it is."""
+    """Return the reason why a node is not yet a learner that has caught up, or "" if it has caught up."""
     progress = leadership.progress.get(node_id)
     if progress is None:
         return f"{node_id} is new here: add it as a learner first, and let it catch up"

@@ -70,11 +70,11 @@ def pre_vote(raft: RaftState, request: PreVoteRequest, token: object) -> None:
 
 
 def _may_vote_for(raft: RaftState, request: VoteRequest | PreVoteRequest) -> bool:
-    """Return whether this node votes, and the candidate's log is at least as up to date as ours (§5.4.1).
+    """Return whether this node may vote, and the candidate's log is at least as up to date as ours (§5.4.1).
 
-    The configuration need not name the candidate: ours may be newer or older than the candidate's (thesis 4.2.2). A
-    node without a configuration is new, or lost its store and its votes, so it does not vote. Only a candidate that
-    knows of a learner's promotion asks the learner. Such a candidate has entries that the learner lacks.
+    Our configuration need not name the candidate, since it may be newer or older than the candidate's (thesis 4.2.2).
+    A node without a configuration does not vote: it is new, or has lost its store and its votes. A learner votes only
+    for a candidate with a newer log, since a candidate asks it only if the candidate's log has the learner's promotion.
     """
     if not raft.configuration.voters:
         return False
@@ -86,9 +86,9 @@ def _may_vote_for(raft: RaftState, request: VoteRequest | PreVoteRequest) -> boo
 
 
 def _is_sticky(raft: RaftState) -> bool:
-    """Return whether to ignore a candidate because there is a leader (thesis 4.2.3).
+    """Return whether to ignore a candidate, because this node still hears a leader (thesis 4.2.3).
 
-    This needs check-quorum: otherwise a leader that is heard but hears nobody would stay.
+    This applies only with `check_quorum`. Without it, a leader that can send but not receive would never be replaced.
     """
     return raft.config.check_quorum and _hears_leader(raft)
 

@@ -36,7 +36,7 @@ _BYTES_PER_CHARACTER = 6
 
 
 def wire_bytes(command: RaftCommand) -> int:
-    """Return the most bytes that an entry with this command takes in an AppendEntries; base64 adds a third to data."""
+    """Return an upper bound for the bytes of this command's entry in an AppendEntries, including base64's overhead."""
     if type(command) is LiteCommand:
         return (len(command.data) + 2) // 3 * 4 + _BYTES_PER_CHARACTER * len(command.client) + _ENTRY_OVERHEAD
     match command:
@@ -123,12 +123,14 @@ class RaftLog:
         return self._terms[-1]
 
     def term(self, index: int) -> int | None:
-        """Return the entry's term, or None when it is after the end or before the base."""
+        """Return the term of the entry at `index`, or None if the index is outside `base_index` to `last_index`."""
         return self._terms[index - self.base_index] if self.base_index <= index <= self.last_index else None
 
     def last_with_term_up_to(self, term: int, index: int) -> int:
-        """Return the largest valid index up to `index` whose term is at most `term`, or base_index - 1 if there is
-        none."""
+        """Return the last index up to `index` whose entry has a term of at most `term`.
+
+        Return `base_index - 1` if the log in memory has no such index.
+        """
         before = self.base_index - 1
         return before + bisect_right(self._terms, term, 0, max(0, min(index, self.last_index) - before))
 

@@ -310,10 +310,10 @@ class ReadState:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Ready:
-    """What the driver must do for the core, from top to bottom (Raft, figure 2).
+    """One batch of work that the Raft core gives its driver, to do in the order of the fields (Raft, figure 2).
 
-    restore, committed and reads do not depend on the write above them: committed entries are durable already. A driver
-    may handle them while it writes, as long as it keeps the order of the Readys.
+    `restore`, `committed` and `reads` need not wait for the write to the store, since committed entries are durable
+    already. A driver may handle them while it writes, as long as it keeps the order of the Readys.
     """
 
     at_once: tuple[Outgoing, ...] = ()  # send before anything below is durable (thesis 10.2.1)
@@ -329,5 +329,5 @@ class Ready:
 
     @property
     def must_persist(self) -> bool:
-        """Whether the store must be written before the rest."""
+        """Whether this Ready has data that must be stored before its `requests` and `answers` are sent."""
         return bool(self.hard_state or self.entries or self.chunk or self.install)

@@ -119,11 +119,14 @@ class RaftCore(RaftState):
         return self.log.term(index)
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the configuration in force at an index, from the latest snapshot's to last_index."""
+        """Return the configuration in force at `index`, which must be from the snapshot's index to `last_index`."""
         return self.log.configuration_at(index)
 
     def confirmed_by(self, node_id: NodeId) -> tuple[int, int]:
-        """Return this leader's term and the index up to which the node confirmed our log; (0, 0) for nothing."""
+        """Return this leader's term, and the index up to which a follower has confirmed the log.
+
+        Return (0, 0) if this node does not lead, or the follower has confirmed nothing.
+        """
         progress = self.leadership.progress.get(node_id) if self.leadership is not None else None
         return (0, 0) if progress is None or not progress.match_index else (self.term, progress.match_index)
 
@@ -280,11 +283,15 @@ class RaftCore(RaftState):
         return leader.propose(self, commands, timestamp_ms, sender)
 
     def change(self, member: Member | None, node_id: NodeId, now: float, *, timestamp_ms: int = 0) -> tuple[int, int]:
-        """Add, promote, demote or move the node, or remove it (None). Return (term, index) as `propose` does.
+        """Append a membership change that adds, promotes, demotes, moves or removes one node. Return (term, index).
 
-        Raises NotLeader, or ChangeRefused when another change or this term's first entry is not committed yet, when
-        more than one node would change, when no voter would be left, or when a new voter is not a learner that caught
-        up.
+        Args:
+            member: the node's new entry in the configuration. None removes the node.
+
+        Raises:
+            NotLeader: this node does not lead.
+            ChangeRefused: another change or this term's first entry is not committed yet, more than one node would
+                change, no voter would be left, or a new voter is not a learner that has caught up.
         """
         self._set_clock(now)
         return leader.change(self, node_id, member, timestamp_ms)
@@ -428,7 +435,7 @@ class RaftCore(RaftState):
         return max(self.first_index, min([first, *leader.needed_by_followers(self), *self.needed_by_backups()]))
 
     def compacted(self, meta: SnapshotMeta) -> None:
-        """Note that the store holds a snapshot of our state machine, and no log before `first_index_after`."""
+        """Record that the store has a new snapshot, and drop the entries before `first_index_after` from memory."""
         if self.snapshot is not None and meta.index <= self.snapshot.index:
             return
         self.log.compact(self.first_index_after(meta))

@@ -57,7 +57,10 @@ class LoopThread:
         return self._loop is not None and not self.is_closed and self._pid == os.getpid()
 
     def ready(self) -> asyncio.AbstractEventLoop:
-        """Return the loop; start it if necessary. Raises ConfigurationError if the caller must not block."""
+        """Return the event loop, and start its thread if necessary.
+
+        Raises ConfigurationError in a coroutine or a forked child, and ConnectError after `stop`.
+        """
         refuse_coroutines(self._instead)
         if self._thread is None and self._pid != os.getpid():  # the process forked before the first call: start afresh
             self._pid, self._lock = os.getpid(), threading.Lock()

@@ -62,7 +62,7 @@ class Admission:
         return not self.line and self.limit.has_room(now)
 
     def admit_at_once(self, *, is_unary: bool) -> bool:
-        """Let a call begin as `admit` does, or return False if that would wait or raise."""
+        """Admit a call and return True, if the breaker and the concurrency limit allow it now. Else return False."""
         now = monotonic()
         if (is_unary and not self._has_room(now)) or not self.breaker.admit(now):
             return False
@@ -115,7 +115,10 @@ class Admission:
             self._advance()
 
     def _advance(self, is_timer: bool = False) -> None:
-        """Give free places to queued calls, and check again when the limit doubles."""
+        """Admit queued calls while the concurrency limit has room.
+
+        If calls remain queued, a timer repeats this at the time when the limit will double.
+        """
         now = monotonic()
         while self.line and self.limit.has_room(now):
             if not (place := self.line.popitem(last=False)[0]).done():

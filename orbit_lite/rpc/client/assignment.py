@@ -286,7 +286,10 @@ class Assignment:
                 yield slot
 
     def _hard_limit(self, slot: Slot) -> int:
-        """Return how many calls the peer allows at once. For a limit of 0 return 1: a call waits for a change."""
+        """Return how many concurrent calls the peer allows on a connection; `soft_stream_limit` if it sets no limit.
+
+        A limit of 0 counts as 1, so that one call waits on the connection until the peer raises the limit.
+        """
         limit = slot.connection.stream_limit
         return self.config.soft_stream_limit if limit is None else max(1, limit)
 
@@ -294,7 +297,7 @@ class Assignment:
         return min(self.config.soft_stream_limit, self._hard_limit(slot))
 
     def _note_stability(self, now: float) -> None:
-        """Reset the failure count once a connection has proved stable."""
+        """Reset the backoff between dials once a connection has stayed open for long enough."""
         if any(now >= slot.has_to_last for slot in self._usable(now)):
             self.redial.lasted()
 
@@ -317,7 +320,7 @@ class Assignment:
                 self.closing.append(slot.connection)
 
     def _has_to_stay(self, old: Slot, now: float) -> bool:
-        """Return whether a connection goes on taking calls beyond its age, since too many are retiring already."""
+        """Return whether an expired connection must keep taking calls, because too many others are waiting to close."""
         retiring = sum(slot.is_retiring and not slot.connection.has_left for slot in self.slots)
         is_replaced = len(list(self._usable(now))) + self.dials >= self.max_connections
         return retiring >= self.max_connections and 0 < old.calls < self._hard_limit(old) and not is_replaced

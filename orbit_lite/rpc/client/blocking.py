@@ -239,7 +239,10 @@ class BlockingChannel:
     def _send_many(
         self, loop: asyncio.AbstractEventLoop, begin: Callable[..., Coroutine[Any, Any, R]], requests: Iterable[object]
     ) -> R:
-        """Send a request stream for one reply. Iterate it here, so that its errors and Ctrl-C reach the caller."""
+        """Make a client-streaming call, and return its reply.
+
+        The calling thread iterates `requests`, so that the iterator's errors and Ctrl-C reach the caller.
+        """
         inbox: FromThread[object] = FromThread(loop)
         future = self._loop.submit(lambda: begin(inbox))
         future.add_done_callback(lambda _: inbox.close())

@@ -26,7 +26,7 @@ MEMORY = 60.0
 
 
 class BreakerState(enum.IntEnum):
-    """The values of `orbit_breaker_state`."""
+    """The states of a circuit breaker. Their numbers are the values of the metric `orbit_breaker_state`."""
 
     CLOSED = 0
     OPEN = 1
@@ -35,10 +35,11 @@ class BreakerState(enum.IntEnum):
 
 
 def is_fault(error: OrbitError, config: BreakerConfig) -> bool:
-    """Return whether the endpoint is to blame for a call's error.
+    """Return whether a call's error counts against the endpoint's circuit breaker.
 
-    Failed dials have their own backoff, and overload has the concurrency limit. A node that names the class of its
-    error is healthy: the error is about an actor, or about another node.
+    Failed dials do not count, since they have their own backoff. Nor does overload, which the concurrency limit
+    handles. Nor does an error whose metadata names an orbit-lite error class: the node that sent it is healthy, and the
+    error is about an actor or another node.
     """
     if isinstance(error, ConnectionLost):
         return True

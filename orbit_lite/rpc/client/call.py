@@ -125,7 +125,7 @@ class ClientCall(Generic[Q, R]):
 
     @property
     def deadline(self) -> Deadline | None:
-        """When the call ends, or its current attempt if `attempt_timeout` limits that."""
+        """The call's deadline, or None. If `attempt_timeout` applies, this is the deadline of the current attempt."""
         return self._stream.deadline
 
     @deadline.setter
@@ -241,7 +241,10 @@ class ClientCall(Generic[Q, R]):
             await self._send(b"", end=True)
 
     def _send_alone(self, framed: Framed) -> bool:
-        """Write a stream's message at once. Return False if it must wait for flow control, or let other tasks run."""
+        """Write one message of a request stream at once, and return True.
+
+        Return False, with nothing sent, if flow control is in the way or other tasks are due to run.
+        """
         link = self._direct
         if link is None or link.turns <= 0 or not link.send_now(framed, is_alone=True):
             return False
@@ -319,16 +322,18 @@ class ClientCall(Generic[Q, R]):
             raise self._unsent(error) from error.__cause__
 
     def _unsent(self, error: OrbitError) -> OrbitError:
-        """Complete the error for an unsent message. The call may have run if earlier messages were sent."""
+        """Return the error for a message that could not be sent, with the server and the method filled in.
+
+        Its `executed` becomes MAYBE if earlier messages of the call were sent.
+        """
         if self._request is not UNSENT and (self._kept or self._is_committed):
             error.executed = Executed.MAYBE
         return self._stream.located(error)
 
     def _watch_sender(self) -> None:
-        """Remember the sending task if it is not the call's own: if it fails, the call must not wait for ever.
+        """Watch the task that sends requests, unless it has entered the call itself. If it fails, the call must end.
 
-        betterproto's `_stream_stream` iterates the requests in a task of its own, and checks neither its result nor its
-        end.
+        betterproto's `_stream_stream` iterates the requests in a separate task, and never checks how that task ends.
         """
         task = self._sender = asyncio.current_task()
         if task is not None and task is not self._owner and task not in self._senders:
@@ -351,7 +356,7 @@ class ClientCall(Generic[Q, R]):
     async def recv_initial_metadata(self) -> None:
         """Wait for the response's headers, which set `initial_metadata`. Opens the call if the requests are a stream.
 
-        Raises the call's error if the headers are the whole answer, or no gRPC response.
+        Raises the call's error if the server fails the call with headers alone, or if the response is not gRPC.
         """
         await self._persist(ClientStream.recv_initial_metadata)
         if not self.method.is_unary:
@@ -379,9 +384,9 @@ class ClientCall(Generic[Q, R]):
         return reply
 
     async def recv_trailing_metadata(self) -> None:
-        """Wait for the end of the call, which sets `trailing_metadata`. Drops replies that were not received.
+        """Wait for the end of the call, which sets `trailing_metadata`. Unread replies are dropped.
 
-        Raises the call's error, and Internal for another reply after a unary call's was received.
+        Raises the call's error. Raises Internal if a second reply follows the reply that a unary call has read.
         """
         await self._persist(ClientStream.recv_trailing_metadata)
         self._note_received()
@@ -479,10 +484,11 @@ class ClientCall(Generic[Q, R]):
             self._start_replay()
 
     async def _retry(self, failed: ClientStream[R], attempts: Attempts[Any]) -> None:
-        """End the failed attempt, and begin the next one if there is one.
+        """End the failed attempt and begin the next attempt. If no retry is allowed, raise the call's error.
 
-        Interceptors are left and entered again only by the task that has entered them, since they may hold its context
-        variables or its timeouts. Those of a stream of requests always stay entered: any of its tasks may retry.
+        The interceptors are exited and entered again only if this task has entered them, since they may hold that
+        task's context variables or timeouts. With a stream of requests they always stay entered, because any task of
+        the call may retry.
         """
         reenters = not self.method.client_streaming and asyncio.current_task() is self._owner
 
@@ -512,7 +518,10 @@ class ClientCall(Generic[Q, R]):
         self._stream.backlog = deque(self._kept)
 
     def _start_replay(self) -> None:
-        """Send the kept requests in a task, since the server may take them only while the caller reads its replies."""
+        """Resend the buffered requests of the failed attempt on the new stream, in a background task.
+
+        A task is needed because the server may accept the requests only while the caller reads its replies.
+        """
         stream = self._stream
 
         async def replay() -> None:
@@ -571,7 +580,7 @@ class ClientCall(Generic[Q, R]):
             self._metadata = original
 
     async def _exit_interceptors(self, error: BaseException | None) -> bool:
-        """Leave the interceptors that are entered. Return whether one of them suppresses the error."""
+        """Exit the context managers of the call's interceptors. Return whether one of them suppresses the error."""
         around = self._around
         self._around = None
         if around is None:

@@ -55,7 +55,7 @@ R = TypeVar("R")
 
 
 class _DialFailed(ConnectError, OSError):
-    """A ConnectError that programs written for grpclib catch, too."""
+    """A ConnectError that is also an OSError, so that programs written for grpclib catch it."""
 
 
 class _DialRefused(_DialFailed, ConnectionRefusedError):
@@ -234,7 +234,10 @@ class Channel(CallMethods):
         """Do nothing at the end of a unary call, since a channel keeps no statistics. Only the library uses this."""
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Channel:
-        """Return this channel, which needs no separate object for each call. Only the library's calls use this."""
+        """Return the object that opens a call's streams and records its end. Only the library's calls use this.
+
+        A pool makes such an object for each call. A plain channel keeps no state for a call, so it returns itself.
+        """
         return self
 
     async def open_stream(self, headers: Callable[[], Headers], *, end: bool) -> Stream:

@@ -72,5 +72,5 @@ class Credentials:
         return replace(endpoint, tls=True) if self.tls.is_required else endpoint
 
     def _lacks_scheme(self, text: str, endpoint: Endpoint) -> bool:
-        """Return whether the user has given `ssl`, but an address that does not say whether to use it."""
+        """Return whether the user has passed `ssl`, but the address has no scheme that says whether to use TLS."""
         return self._is_given and not endpoint.tls and endpoint.path is None and "://" not in text

@@ -222,7 +222,7 @@ in_forked_child(_leave_to_parent)
 
 
 def _reason(error: Exception) -> str:
-    """Return why the dial failed, in the system's words where asyncio only says which call failed."""
+    """Return a text that says why a dial failed. asyncio's vague messages are replaced by the system's error texts."""
     if HAS_SSL and isinstance(error, ssl.SSLCertVerificationError):
         return f"the server's certificate is not trusted here: {error.verify_message}"
     if isinstance(error, ConnectionRefusedError):
@@ -234,7 +234,7 @@ def _reason(error: Exception) -> str:
 
 @lru_cache(100, typed=True)
 def _settings(config: TransportConfig, keep_alive: float | None, http2: Http2Config | None) -> ConnectionSettings:
-    """Return the connection settings. Creating them validates them, which costs as much as several calls."""
+    """Return the settings for a client's connections. They are cached, since validating them is slow."""
     timeout = config.keep_alive_timeout or DEFAULT_KEEP_ALIVE_TIMEOUT
     http2 = http2 or Http2Config(adaptive_window=config.http2_adaptive_window)
     # A loss of packets may begin before the answer to our SETTINGS, or in the middle of a frame.

@@ -58,7 +58,7 @@ class ToThread(Generic[T]):
             await self._room.wait()
 
     def get(self) -> T:
-        """Return the next item. After the last one, raise the failure or StopIteration, each time."""
+        """Wait for the next item and return it. Once the queue has ended, raise its failure, or else StopIteration."""
         with self._changed:
             while not self._items and not self.is_finished:
                 _wait(self._changed)
@@ -71,7 +71,10 @@ class ToThread(Generic[T]):
         return item
 
     def _take_failure(self) -> BaseException:
-        """Return the failure to raise. A call's error is copied, since its traceback will refer to this object."""
+        """Return the exception with which the queue has ended, for `get` to raise.
+
+        An OrbitError is copied. Otherwise its traceback would form a reference cycle with this queue.
+        """
         failure = cast(BaseException, self._failure)
         if not isinstance(failure, OrbitError):
             return failure
@@ -153,7 +156,10 @@ class FromThread(Generic[T]):
 
 
 def loop_without_thread() -> asyncio.AbstractEventLoop:
-    """Return the loop that `run_loop_without_thread` runs. It closes after the last `atexit` handler."""
+    """Return an event loop that has no thread of its own, for calls made in `atexit` handlers.
+
+    Waiting callers run the loop by `run_loop_without_thread`. It closes after the last `atexit` handler.
+    """
     if not _without_thread:
         runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)
         _without_thread.append(runner.get_loop())
@@ -162,7 +168,10 @@ def loop_without_thread() -> asyncio.AbstractEventLoop:
 
 
 def run_loop_without_thread() -> bool:
-    """Run the loop of `loop_without_thread` for a moment. Return False if there is none: the caller must block then."""
+    """Run the threadless event loop (see `loop_without_thread`) briefly in this thread, and return True.
+
+    Return False if no such loop exists. The caller must then block as usual.
+    """
     if not _without_thread:
         return False
     with _turn_lock:

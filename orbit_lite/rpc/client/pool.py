@@ -278,7 +278,7 @@ class ConnectionPool:
             known.target._set_metadata(self._metadata_for(known.endpoint, True))
 
     def let_go(self, known: PoolEndpoint) -> None:
-        """Close and forget an endpoint after its running calls, unless a channel or balancer still uses it."""
+        """Close and forget an endpoint once its running calls have ended, unless a channel or balancer uses it."""
         self._unwanted.add(known)
         self._start_dropper()
 
@@ -329,7 +329,10 @@ class ConnectionPool:
             self._streams.drop(is_refused)
 
     async def forget(self, endpoint: str) -> None:
-        """Close the connections to an endpoint and drop its statistics, unless it is balanced. Running calls fail."""
+        """Close the connections to an endpoint, which fails its running calls, and drop its statistics.
+
+        This does nothing while a balanced channel uses the endpoint.
+        """
         known = self._endpoints.get(endpoint)
         if known is not None and not known.observers:
             del self._endpoints[endpoint]

@@ -220,7 +220,10 @@ class PoolEndpoint:
             del self._line[waiter], granted  # breaks the cycle between a failed future and its error
 
     def _first_without_stream(self) -> object:
-        """Return the call that has waited longest for a connection, or None if the pool may still open more."""
+        """Return the call that has waited longest for a connection.
+
+        Return None if no call waits, or if the pool may still open more connections.
+        """
         assignment = self.assignment
         is_at_limit = len(assignment.slots) + assignment.dials >= assignment.max_connections
         return next(iter(self._line), None) if is_at_limit else None
@@ -349,7 +352,7 @@ class PoolEndpoint:
             settle([self._line[waiter]], ConnectError(reason, peer=self.endpoint.url))
 
     async def close(self) -> None:
-        """Close every connection and fail the waiting calls. Further calls wait for the same end."""
+        """Close every connection, and fail the calls that wait for a connection. It is safe to call `close` again."""
         self._is_closed = True
         for waiter in self.assignment.abandon():
             settle([self._line[waiter]], self._closed_error())

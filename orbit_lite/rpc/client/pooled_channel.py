@@ -200,7 +200,7 @@ class PoolAttempts(Attempts[PooledChannel]):
             super().succeeded()
 
     async def ask(self, unary: UnaryMethod[Any], request: object, metadata: Metadata, channel: PooledChannel) -> Any:
-        """Make one retry of `PooledChannel.ask`. If the call has a span, the retry has one below it."""
+        """Retry a unary call once, and return the reply. If the call is traced, the retry gets a child span."""
         now = time.monotonic()
         timeout = inf if self.timeout is None else self.timeout
         sender = channel.caller(None, unary, now, self.deadline)
@@ -283,7 +283,7 @@ class _PooledCaller:
                 observer.call_ended(status, stream, error, self._started, self._stats is not None)
 
     def _settle(self, status: Status | None, stream: Stream | Exchange | None, error: OrbitError | None) -> None:
-        """Tell the breaker and the limit how the call ended."""
+        """Tell the endpoint's circuit breaker and concurrency limit how the call ended."""
         admission, is_limited = self._endpoint.admission, bool(self._is_admitted) and self._stats is not None
         if error is not None and stream is not None:
             self._channel.is_committed = stream.head is not None and not stream.is_head_only

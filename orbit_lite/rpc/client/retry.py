@@ -95,7 +95,7 @@ class RetryPolicy:
         return replace(backoff, first=first, longest=longest, low=max(backoff.low, FAILOVER.low))
 
     def may_repeat(self, error: OrbitError, *, idempotent: bool) -> bool:
-        """Return whether a retry is harmless and may help, apart from attempts, budget and deadline."""
+        """Return whether a retry is harmless and may help. Attempt count, budget and deadline are not checked here."""
         if not error.retryable:
             return False
         if isinstance(error, RpcError) and error.code not in self.config.retryable_codes:

@@ -94,7 +94,7 @@ class Target:
         self._limited: dict[tuple[int | None, int | None], Target] = {}
 
     def limited(self, request: int | None, reply: int | None) -> Target:
-        """Return a copy of this target with lower limits for the bytes of messages. None keeps a limit."""
+        """Return a copy of this target with lower size limits for requests and replies. None leaves a limit as is."""
         target = self._limited.get((request, reply))
         if target is None:
             target = self._limited[request, reply] = copy.copy(self)
@@ -111,7 +111,10 @@ class Target:
         return self._max_result_size if path in RESULT_PATHS else self.max_reply_size
 
     def method(self, path: str, request_type: type, reply_type: type[R]) -> UnaryMethod[R]:
-        """Return the prepared `UnaryMethod` for a path. The cache has one entry a path, since types hardly change."""
+        """Return the `UnaryMethod`, with its encoder and decoder, for a method's path and message types.
+
+        The cache keeps one entry for each path, since the types of a path hardly ever change.
+        """
         known = self._methods.get(path)
         if (
             known is not None

@@ -118,9 +118,10 @@ class Load:
             self._evict(fullest, stream)
 
     def _liable(self) -> list[Backlog]:
-        """Return the connections that may lose a stream.
+        """Return the connections whose streams may be ended to bring memory use back within the budget.
 
-        If only excused bytes exceed the limit, these are just the stalled connections.
+        Bytes of large messages in transit may exceed the budget (see `Backlog.excused`). If only such bytes exceed it,
+        the result has just the stalled connections.
         """
         excused = sum(backlog.excused for backlog in self.backlogs if backlog not in self.stalled)
         return [backlog for backlog in self.backlogs if self.size - excused > self.limit or backlog in self.stalled]
@@ -277,7 +278,7 @@ class Backlog(Watchers):
             turn.get_loop().call_soon(self.give_turn)  # after this call's handler has begun
 
     def give_turn(self) -> None:
-        """Wake the first call whose method is not busy. That call wakes the next."""
+        """Wake the first waiting call whose method is not among the `busy_methods`. That call then wakes the next."""
         busy = self.busy_methods()
         turn = next((turn for turn, method in self._turns.items() if method not in busy), None)
         if turn is not None and not turn.done():
@@ -298,7 +299,10 @@ class Backlog(Watchers):
         self.replies[stream] = reply
 
     def end_reply(self, stream: Holder) -> None:
-        """Note that a stream's reply is no longer on its way. The stream's next reply comes before new calls."""
+        """Record that a stream has stopped sending a large reply.
+
+        Waiting calls wake only in the event loop's next iteration, so that the stream's next reply goes first.
+        """
         self.replies.pop(stream, None)
         if self._turns:
             asyncio.get_running_loop().call_soon(self.give_turn)
@@ -324,6 +328,6 @@ class Backlog(Watchers):
                 return
 
     def took(self, size: int, now: float) -> None:
-        """Record that the peer has read `size` bytes. Each PACE bytes postpone its stall timeout by a second."""
+        """Record that the peer has read `size` bytes. That postpones its stall timeout by `size / PACE` seconds."""
         self.moved += size
         self.taken_at = min(now, self.taken_at + size / PACE)

@@ -45,7 +45,7 @@ class StreamReset(Exception):
         self.reason = reason
 
     def again(self) -> StreamReset:
-        """Return a copy to raise. A raised error keeps its traceback, and with it the locals of those functions."""
+        """Return a fresh copy of this error to raise. The stored error would keep its traceback's frames alive."""
         return StreamReset(self.code, by_peer=self.by_peer, reason=self.reason)
 
 
@@ -75,7 +75,7 @@ class ConnectionEnded(Exception):
 
 
 def goaway_text(goaway: GoAwayReceived | None) -> str:
-    """Return the text of the peer's GOAWAY, as the reason of an ending."""
+    """Return a description of the peer's GOAWAY, for the error of a connection that has ended."""
     if goaway is None:
         return "the peer is going away"
     debug = quote(goaway.debug.decode("utf-8", "replace"))
@@ -88,7 +88,7 @@ def is_about_pings(goaway: GoAwayReceived | None) -> bool:
 
 
 def is_calm_asked(goaway: GoAwayReceived | None) -> bool:
-    """Return whether the peer closed the connection because we asked too much of it, PINGs aside."""
+    """Return whether the peer's GOAWAY says ENHANCE_YOUR_CALM for another reason than too many PINGs."""
     return goaway is not None and goaway.code == ErrorCode.ENHANCE_YOUR_CALM and not is_about_pings(goaway)
 
 

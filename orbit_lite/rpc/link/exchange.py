@@ -63,7 +63,7 @@ class Exchange(Wakeup):
         self.ticket: Any = None
 
     def stream(self) -> Stream:
-        """Return the stream that replaces this exchange. Its owner must release it."""
+        """Return a full `Stream` for this call, which then leaves the fast path. The caller must release the stream."""
         if self._stream is None:
             connection = self._connection
             h2 = connection.h2.find(self._id) or closed(self._id)
@@ -71,7 +71,10 @@ class Exchange(Wakeup):
         return self._stream
 
     def collect(self) -> bytes | None:
-        """Set and return `reply` if the stream has got all of it in one piece, with OK."""
+        """Take the reply from the call's `Stream`, if it has arrived in one piece with the status OK.
+
+        Store the reply in `reply` and return it. In any other case, return None.
+        """
         stream = self._stream
         if stream is None or stream.head is None or stream.tail is None or stream.failure is not None:
             return None

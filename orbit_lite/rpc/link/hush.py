@@ -50,7 +50,7 @@ class Hush:
         return True
 
     def stop(self) -> None:
-        """Stop waiting for silence."""
+        """Cancel the timer that would send the delayed output once the server is silent."""
         self._is_due = False
         if self._timer is not None:
             self._timer.cancel()

@@ -30,7 +30,7 @@ OUTPUT_LIMIT = 4 << 20
 
 
 class Receiver(Protocol):
-    """What an inbox needs of its connection. `Connection` describes the members."""
+    """The interface through which an `Inbox` passes events to its connection, or closes it. See `Connection`."""
 
     peer: Peer
     ended: ConnectionEnded | None
@@ -83,7 +83,7 @@ class Inbox:
             self.watch()
 
     def wake(self, waiters: Iterable[Wakeup]) -> None:
-        """Wake waiting tasks: after all received data was handled, or in the loop's next turn."""
+        """Wake tasks in the event loop's next iteration or, if received data is being handled, right after that."""
         if self._outbox.is_answering:
             self._woken += waiters
         else:

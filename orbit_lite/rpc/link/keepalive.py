@@ -41,18 +41,18 @@ PERMITTED_INTERVAL = 305.0
 
 
 def recovery_time(loss: float, *, pause: float | None = None) -> float:
-    """Return the seconds of silence that a loss of packets for `loss` seconds can cause.
+    """Return for how many seconds a connection can be silent if the network drops all packets for `loss` seconds.
 
     Args:
-        pause: the longest time in which TCP sends nothing. It doubles its pauses while it resends, so by default the
-            last one is as long as the loss.
+        pause: TCP's longest pause between two retransmissions. TCP doubles each pause, so by default the last pause
+            is as long as `loss`.
     """
     silence = loss + (loss if pause is None else pause)
     return silence * 9 / 8 + DOUBT  # Linux's timers are late by up to an eighth, and the answer has yet to travel
 
 
 class Watched(Protocol):
-    """What the keep-alive needs of a connection. `Connection` describes the members."""
+    """The interface through which `KeepAlive` observes, pings and closes a connection. See `Connection`."""
 
     last_received: float
     pinged_at: float | None
@@ -123,7 +123,7 @@ class KeepAlive:
         self._look_at(self._loop.time() + self._interval)
 
     def hurry(self, connection: Watched) -> None:
-        """Watch a connection closely, because a call waits for the peer."""
+        """Check a connection earlier than the keep-alive interval requires, because a call waits for the peer."""
         connection.is_hurried = True
         self._look_at(self._loop.time() + self._early)
 

@@ -182,7 +182,10 @@ class Outbox:
             self.flush()
 
     def sent_head(self) -> None:
-        """Note that a call has added a header block, which leaves with its first message or at the end of the turn."""
+        """Record that a call has added a header block to the output.
+
+        The block is written with the call's first message, or at the end of the event loop's iteration.
+        """
         if self.turn is None and not self.is_answering:
             self.turn = self._loop.call_soon(self._end_turn)
             self._has_flushed = False

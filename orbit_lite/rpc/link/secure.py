@@ -327,7 +327,7 @@ class Handshakes:
         return len(self._open)
 
     def begin(self, one: SecureTransport) -> None:
-        """Note a new connection. If there are too many, drop the oldest of the host with the most."""
+        """Register a new handshake. If too many are open, abort the oldest handshake of the host that has the most."""
         reason = f"the handshake took longer than {self._timeout:g} s"
         self._open[one] = asyncio.get_running_loop().call_later(self._timeout, one.give_up, reason)
         self._hosts[one.host] += 1
@@ -366,7 +366,7 @@ class Handshakes:
                 return
 
     def disown(self) -> None:
-        """Leave all handshakes to the parent of this forked process."""
+        """In a forked child, detach from the sockets of all handshakes, so that only the parent continues them."""
         for transport in list(self._open):
             self.end(transport)
             disconnect(transport.get_extra_info("socket"))

@@ -34,10 +34,11 @@ _read_buffers: WeakKeyDictionary[asyncio.AbstractEventLoop, memoryview] = WeakKe
 
 
 def read_buffer(loop: asyncio.AbstractEventLoop) -> memoryview:
-    """Return the read buffer that all connections of a loop share. Each copies its data out before the next one reads.
+    """Return the read buffer that all connections of an event loop share.
 
-    A plain `asyncio.Protocol` gets new bytes, allocated with READ_SIZE and then cut. For such a size the C library asks
-    the system for memory each time and returns it: three system calls and a page fault, more than the read itself.
+    Each connection copies its data out before the next connection reads. Without this buffer, asyncio would allocate
+    READ_SIZE bytes for each read. The C library gets so large a block from the system each time, and returns it. That
+    takes three system calls and a page fault, which cost more than the read itself.
     """
     buffer = _read_buffers.get(loop)
     if buffer is None:

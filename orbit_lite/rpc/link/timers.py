@@ -132,7 +132,10 @@ class Timer:
 
 
 class Timers(Expiry):
-    """An `Expiry` that keeps its own set of timers, for calls that no connection or server keeps a list of."""
+    """Runs callbacks at their deadlines, with a single timer of the event loop.
+
+    Unlike a plain `Expiry`, it stores its entries itself. So it suits calls that no connection or server lists.
+    """
 
     __slots__ = ("_bucket",)
 
@@ -152,6 +155,6 @@ class Timers(Expiry):
         return timer
 
     def forget(self, key: float) -> None:
-        """Cancel the loop's timer if nothing needs it and it is not due soon; timers call this."""
+        """Stop the event loop's timer if no `Timer` is left, unless it fires soon anyway. Only `Timer` calls this."""
         if not self._bucket and self.earliest > monotonic() + _SOON:
             self.stop()

@@ -23,7 +23,7 @@ _EACH = 1024
 
 
 class _Turns:
-    """Shares the TURN bytes of each turn of an event loop: first come, first served."""
+    """Limits decompression to TURN bytes in each iteration of the event loop. Calls are served in order of arrival."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -32,7 +32,7 @@ class _Turns:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     async def take(self) -> None:
-        """Wait until this caller may unpack a step."""
+        """Wait until the byte limit of an event loop's iteration lets the caller decompress another piece."""
         if self._left <= 0:
             waiter = self._loop.create_future()
             self._waiting.append(waiter)

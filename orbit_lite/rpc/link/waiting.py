@@ -32,7 +32,7 @@ class Places:
         self.offers = 0
 
     async def take(self) -> None:
-        """Wait for a place. The caller must use it, or `offer` it again, before it awaits anything else."""
+        """Wait until the call may open a stream. Before its next `await`, the caller must open it or call `offer`."""
         was_offered = False
         while self._free() - self.offers <= 0 or (self.waiters and not was_offered):
             await self._wait()

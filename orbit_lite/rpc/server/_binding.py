@@ -16,9 +16,9 @@ _NEAR = 20
 
 
 def listen_near(host: str, port: int) -> socket.socket:
-    """Return a socket that is bound to the port, or to the next free one. Raises IoError.
+    """Return a socket that listens on `port`, or on the next free port if that is taken. Raises IoError.
 
-    So several nodes on one machine have ports that people can guess.
+    Counting up gives several nodes on one machine ports that people can guess.
     """
     for candidate in range(port, port + _NEAR):
         try:

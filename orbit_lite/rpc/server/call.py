@@ -356,7 +356,10 @@ class ServerCall(Generic[Q, R]):
         self._has_initial_metadata = True
 
     def add_trailing_metadata(self, metadata: MetadataLike | Metadata) -> None:
-        """Send this metadata with the status, whatever it is. Raises MetadataError, and Cancelled after the status."""
+        """Add metadata to the trailers, which are sent on success and on failure.
+
+        Raises MetadataError, and Cancelled if the call has ended.
+        """
         headers = as_metadata(metadata).encode()
         if self.is_over:
             raise self._over()
@@ -519,7 +522,7 @@ class ServerCall(Generic[Q, R]):
             self._on_abandoned(self)
 
     async def wait_for_room(self, code: ErrorCode = ErrorCode.CANCEL, *, size: int = 0) -> None:
-        """Wait until the caller has read other replies on its connection. Raises Cancelled if the call ends first.
+        """Wait while too many replies on this connection are unread. Raises Cancelled if the call ends first.
 
         Args:
             code: the code with which the stream is reset after a `stall_timeout`.
@@ -536,7 +539,7 @@ class ServerCall(Generic[Q, R]):
         self._on_abandoned(self)
 
     def ok(self) -> StatusReply:
-        """Return the status for a handler that has returned."""
+        """Return the status for a handler that has returned: OK, or INTERNAL if a unary reply is missing."""
         if not self.method.server_streaming and self._sent == 0:
             return StatusReply(Status.INTERNAL, "the handler returned without a reply")
         return OK_REPLY
@@ -584,7 +587,7 @@ class ServerCall(Generic[Q, R]):
         return True
 
     async def answer_with(self, method: Callable[[Q], Awaitable[R]]) -> None:
-        """Do the work of a handler for a plain unary method: receive, await the method, send."""
+        """Serve a unary call: receive the request, await `method(request)`, and send the result as the reply."""
         request = self.take_request()
         reply = await method(cast(Q, await self.recv_message()) if request is None else request)
         if not self.hold(reply):

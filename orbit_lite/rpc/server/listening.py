@@ -41,7 +41,10 @@ class _Refused(asyncio.Protocol):
 
 
 def _accept(make: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
-    """Return the protocol of a new connection. asyncio would report a failure only in its debug mode."""
+    """Create the protocol for a new connection. If that fails, log the error, and refuse the connection.
+
+    asyncio itself would report the failure only in its debug mode.
+    """
     try:
         return make()
     except Exception:
@@ -158,17 +161,20 @@ class Listeners:
             self._own += listener.sockets
 
     def disown(self) -> None:
-        """Leave the addresses to the parent of this forked process. The program may still serve on its own sockets."""
+        """In a forked child, detach from the sockets that this server has bound, so that only the parent serves them.
+
+        Sockets that the program has passed in stay usable.
+        """
         for bound in self._own:
             disconnect(bound)
         self._paths.clear()
         self.handshakes.disown()
 
     def stop(self) -> None:
-        """Stop accepting. A connection that was accepted in this turn of the loop starts in the next one.
+        """Stop accepting connections, and close the listeners in the event loop's next iteration.
 
-        So the listener closes only after that. Otherwise asyncio would fail an assertion and forget the socket, and the
-        peer would wait.
+        A connection that was just accepted starts only in that iteration. If its listener were closed before, asyncio
+        would fail an assertion and forget the socket, and the peer would wait.
         """
         for listener in self._open:
             with contextlib.suppress(NotImplementedError):  # a proactor loop has no readers to remove

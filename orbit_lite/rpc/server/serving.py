@@ -341,9 +341,9 @@ class Server:
                 loop.call_later(grace, connection.close, "the peer is not allowed any more")
 
     def _evicted(self, stream: Stream) -> None:
-        """Handle a call that the memory budget has ended: refuse its method on its connection for a moment.
+        """Handle a call that was ended to free memory: briefly refuse new calls of its method on its connection.
 
-        The rest of a burst would only make replies that are dropped, while other clients wait.
+        Further calls of the same burst would only produce replies that get dropped, while other clients wait.
         """
         head: RequestHead = cast(HeaderBlock, stream.head).memo
         if not self._crowded:
@@ -496,7 +496,7 @@ class Server:
         call.count()
 
     def _cancel_call(self, call: ServerCall[Any, Any]) -> None:
-        """Cancel a handler. If its task has not begun, it never will, so this also ends the call."""
+        """Cancel a call's handler. If the handler has not begun, also end the call here, since it will never run."""
         if call.task is None:
             return
         call.task.cancel()

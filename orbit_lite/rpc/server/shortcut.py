@@ -160,4 +160,4 @@ class Shortcut:
 
 
 def _ignore(_: object) -> None:
-    """Do nothing: no peer can abandon the shared call."""
+    """Do nothing. This is `on_abandoned` for the `ServerCall` that a batch shares, which no peer can cancel."""

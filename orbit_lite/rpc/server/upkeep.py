@@ -97,7 +97,7 @@ class Upkeep:
         return True
 
     def limit_owner(self, connections: Iterable[Connection], new: Connection) -> None:
-        """If the identity behind `new` has too many connections, close one of them, chosen as in `make_room`."""
+        """If the peer of the connection `new` has too many connections, close one, chosen as `make_room` does."""
         own = [connection for connection in connections if connection.owner == new.owner and not connection.ended]
         if len(own) > self.max_own_connections:
             _close_one(own, new, "this identity has too many connections")

@@ -75,7 +75,7 @@ class _Decoded(StatusDetail):
 
 
 class _Details(tuple[object, ...]):
-    """A tuple that also equals a list."""
+    """A tuple of status details that also equals a list with the same items, since grpclib's callers expect a list."""
 
     __slots__ = ()
 
@@ -114,7 +114,10 @@ def encode_details(status: Status, message: str, details: Sequence[object]) -> b
 
 
 def decode_details(data: bytes) -> tuple[StatusDetail, ...]:
-    """Return the details in a google.rpc.Status's bytes; empty if these are invalid, since the call failed anyway."""
+    """Return the details in an encoded google.rpc.Status.
+
+    Invalid bytes give an empty tuple and no error, since the call has failed anyway.
+    """
     try:
         status = codec.decode(_Status, data)
     except SerializationError:
@@ -141,7 +144,7 @@ def _url_of(cls: Any) -> str:
 
 
 def _pool_of(cls: object) -> Any:
-    """Return betterproto2's registry of the messages that were generated with this one, or None."""
+    """Return betterproto2's registry of message classes from the module that defines `cls`, or None."""
     return getattr(sys.modules.get(getattr(cls, "__module__", "")), "default_message_pool", None)
 
 

@@ -69,7 +69,7 @@ _LONGEST_TEXT = 800
 
 
 class _GrpclibError(GRPCError):
-    """grpclib's error without its constructor, which would take our message for a status."""
+    """grpclib's `GRPCError`, with a constructor that takes a message. The original expects a status first."""
 
     def __init__(self, *args: object) -> None:
         super(GRPCError, self).__init__(*args)
@@ -285,8 +285,8 @@ def rpc_error(
 def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]:
     """Return an error class that derives from the class that the peer has raised, and from the class of its status.
 
-    Return just `by_status` if `raised` adds nothing. That also holds for a NetworkError, which concerns a connection of
-    the peer, not ours.
+    Return just `by_status` if `raised` adds nothing, or if `raised` is a NetworkError: such an error concerns one of
+    the peer's own connections, not our connection to the peer.
     """
     if issubclass(raised, RpcError | NetworkError) or issubclass(by_status, raised):
         return by_status
@@ -300,7 +300,7 @@ def _both(raised: type[OrbitError], by_status: type[RpcError]) -> type[RpcError]
 
 
 def _blank(raised: type[OrbitError], by_status: type[RpcError], args: tuple[object, ...]) -> RpcError:
-    """Return an empty error of a class that `_both` makes, for `pickle` to fill. It cannot import such a class."""
+    """Recreate an error during unpickling. pickle cannot import the error's class, which `_both` makes at run time."""
     error = _both(raised, by_status)("")
     error.args = args
     return error

@@ -44,11 +44,14 @@ RESULT_PATHS: Final = frozenset(
 
 
 class OverLimit(Exception):
-    """The cause of the error for a large message. Its arguments are "Sent" or "Received", the size, and the limit."""
+    """The `__cause__` of the error for a message above the size limit.
+
+    Its arguments are "Sent" or "Received", the message's size, and the limit.
+    """
 
 
 class LongMessage:
-    """A message and its prefix, which stay apart: joining them would copy the message into fresh memory."""
+    """A large gRPC message and its length prefix, kept as two buffers, because joining them would copy the message."""
 
     __slots__ = ("_message", "_prefix")
 
@@ -60,7 +63,7 @@ class LongMessage:
         return len(self._prefix) + len(self._message)
 
     def cut(self, start: int, stop: int) -> tuple[bytes, memoryview]:
-        """Return the bytes from `start` to `stop`: those of the prefix, and those of the message."""
+        """Return the bytes from `start` to `stop` of the prefixed message, as a prefix part and a message part."""
         offset = len(self._prefix)
         return self._prefix[start:stop], self._message[max(0, start - offset) : max(0, stop - offset)]
 
@@ -215,7 +218,7 @@ class MessageReader:
         self._at, self._held, self._wanted, self._has_prefix = at, len(rest) - at, wanted, has_prefix
 
     def _collect(self, data: bytes) -> None:
-        """Add bytes that leave the message incomplete."""
+        """Buffer received bytes that continue the current message, but do not complete it."""
         if self._buffer is not None:
             self._buffer.write(data)
             return
@@ -228,7 +231,7 @@ class MessageReader:
             pieces[:] = [b""]
 
     def _complete(self, last: memoryview) -> bytes:
-        """Return the plain message that ends with these bytes."""
+        """Join the buffered bytes of an uncompressed message with its `last` bytes, and return the message."""
         buffer = self._buffer
         if buffer is None:
             return b"".join([memoryview(self._pieces[0])[self._at :], *self._pieces[1:], last])
@@ -268,7 +271,7 @@ class MessageReader:
 
     @property
     def is_empty(self) -> bool:
-        """Whether it has neither a message nor a part of one."""
+        """Whether the reader has buffered neither a complete message nor a part of a message."""
         return not self.ready and not self._pieces
 
     @property

@@ -82,7 +82,7 @@ class HttpRefusal(Exception):
 
 
 class StatusRefusal(Exception):
-    """The server answers this gRPC request without a handler."""
+    """Raised to refuse a gRPC request with a status, without running a handler."""
 
     def __init__(self, status: Status, text: str) -> None:
         super().__init__(text)
@@ -371,7 +371,7 @@ def _read_response(block: HeaderBlock) -> Metadata:
 
 
 def is_error_page(head: HeaderBlock) -> bool:
-    """Return whether the headers of a response fail the call, whatever follows them, as a proxy's page does."""
+    """Return whether a response's headers alone show that the call has failed, as with a proxy's error page."""
     try:
         read_response(head)
     except OrbitError:

@@ -42,7 +42,10 @@ _RESET = {
 
 
 def status_of_http(code: int) -> Status:
-    """Return the status for an HTTP status without grpc-status. This includes 200: gRPC always sends grpc-status."""
+    """Return the gRPC status for the HTTP status code of a response that has no grpc-status.
+
+    Even 200 gives an error, since a gRPC server always sends grpc-status.
+    """
     return _HTTP.get(code, Status.UNKNOWN)
 
 

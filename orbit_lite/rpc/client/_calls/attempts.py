@@ -74,7 +74,7 @@ class Attempts(ABC, Generic[C]):
         return False
 
     def has_response_headers(self) -> bool:
-        """Return whether the failed attempt got response headers. Only a retryPolicy asks for that."""
+        """Return whether the failed attempt got response headers. Only a service config's retryPolicy needs this."""
         return False
 
     def count_retry(self) -> None:
@@ -131,7 +131,7 @@ class Attempts(ABC, Generic[C]):
 
     @property
     def attempt_deadline(self) -> Deadline | None:
-        """When the current attempt ends."""
+        """The deadline of the current attempt, or None if it has no time limit."""
         return None if self._attempt_ends == inf else Deadline(self._attempt_ends)
 
     def numbered(self, metadata: Metadata) -> Metadata:

@@ -32,7 +32,7 @@ class DrivenCall(ClientCall[bytes, bytes]):
         super().__init__(self._first_caller, method, attempts.numbered(metadata), deadline, _attempts=own_attempts)
 
     def take_over_exchange(self, exchange: Exchange, framed: Framed) -> None:
-        """Continue a unary call that the channel's `open_at_once` has sent."""
+        """Continue a unary call whose request the fast path (the channel's `open_at_once`) has sent already."""
         self._first_caller.slot = exchange.ticket
         self.take_over(exchange.stream(), framed)
 

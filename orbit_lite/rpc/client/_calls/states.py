@@ -21,7 +21,7 @@ class Request(enum.Enum):
 
 
 class Binding(enum.Enum):
-    """Whether the call may still move to another stream."""
+    """Whether a call is committed to its HTTP/2 stream, or may still be resent or retried on a new stream."""
 
     #: The call keeps its requests, and sends them again if a resend or a retry follows.
     TENTATIVE = enum.auto()

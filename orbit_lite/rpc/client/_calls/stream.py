@@ -431,7 +431,7 @@ class ClientStream(Generic[R]):
         self.failure = self.located(Cancelled("the call is over"))
 
     def start_timer(self) -> None:
-        """Set a timer for the deadline. A unary call needs it only once it waits."""
+        """Set a timer for the call's deadline. A unary call needs this timer only once the call has to wait."""
         if self.deadline is not None and self._timer is None:
             self._timer = self.caller.target.timers().start(self.deadline.at, self._expire)
 
@@ -449,7 +449,7 @@ class ClientStream(Generic[R]):
         return error.at(peer=self.caller.target.url, method=self.method.path)
 
     def end_with(self, failure: OrbitError) -> None:
-        """End the stream from this side. Drops what was not received and what was not sent."""
+        """End the stream from this side with the error `failure`. Unread replies and unsent data are dropped."""
         self.failure = self.located(failure)
         self._ready = ()
         self.__dict__.pop("_reader", None)
@@ -461,7 +461,7 @@ class ClientStream(Generic[R]):
             raise self.failure
 
     def _fail(self, error: OrbitError | Ending) -> NoReturn:
-        """End the stream with an error unless it has failed before, and raise its `failure`."""
+        """End the stream with `error` and raise. If the stream has failed before, raise that earlier error instead."""
         forget_frames(error)
         if self.failure is None:
             self.end_with(error if isinstance(error, OrbitError) else self._explain(error))

@@ -112,7 +112,7 @@ class ExtendedCall(ClientCall[Any, Any]):
         await self._tell()  # the status may have come while the call was sending
 
     async def _tell(self) -> None:
-        """Dispatch the events of the headers and trailers that have arrived since the last time."""
+        """Dispatch grpclib's events for the response's headers and trailers, once each, if they have arrived."""
         if self.initial_metadata is not None and not self._told_head:
             self._told_head = True
             (metadata,) = await self._events.recv_initial_metadata(MultiDict(self.initial_metadata.items()))

@@ -29,7 +29,7 @@ _LIGHTEST, _HEAVIEST = 1e-12, 1e15
 
 
 class Locality(enum.IntEnum):
-    """How near an endpoint is. Nearer ones are preferred."""
+    """How near an endpoint is to the caller: same host, same zone, or elsewhere. Nearer endpoints are preferred."""
 
     HOST = 0
     ZONE = 1

@@ -134,9 +134,13 @@ class PickFirst(Policy[B]):
 class LeastRequest(Policy[B]):
     """Compares a few endpoints, and picks the one with the fewest calls in flight (gRFC A48).
 
-    Four things differ from the gRFC. The first candidate rotates, so idle endpoints get equal shares. It is never
-    compared with itself. Shed calls count for a moment longer. And between endpoints of very different latency the
-    expected wait decides, since a caller with few calls in flight could not notice a slow endpoint otherwise.
+    Four things differ from the gRFC:
+
+    - The first candidate is chosen by round robin, so idle endpoints get equal shares.
+    - That candidate is never compared with itself.
+    - Calls that an endpoint has shed count as in flight for a moment longer.
+    - If two endpoints have very different latencies, the shorter expected wait wins. Otherwise a caller with few calls
+      in flight could not notice a slow endpoint.
     """
 
     def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:

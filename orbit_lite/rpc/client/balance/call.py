@@ -69,7 +69,10 @@ class BalancedCall(ClientCall[Q, R]):
 
 
 class BackgroundCall(BalancedCall[Q, R]):
-    """A unary call whose attempts run in a task, to hedge them or to put them into one span. Each is a ClientCall."""
+    """A unary call whose attempts run in a background task, so that they can be hedged or share one parent span.
+
+    Each attempt is a ClientCall.
+    """
 
     _task: asyncio.Task[None] | None = None
     _reply: R | None = None
@@ -95,10 +98,10 @@ class BackgroundCall(BalancedCall[Q, R]):
         self._stream = winner._stream
 
     async def send_request(self, *, end: bool = False) -> None:
-        """Do nothing: the headers leave with the message."""
+        """Do nothing: this call sends its headers together with its request message."""
 
     async def end(self) -> None:
-        """Do nothing: the one message ends the request."""
+        """Do nothing: a unary request ends with its only message."""
 
     async def send_message(self, message: Q, *, end: bool = False) -> None:
         if self._cancelled is not None or self._task is not None:

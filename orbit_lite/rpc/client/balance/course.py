@@ -78,7 +78,7 @@ class Course(Attempts[PooledChannel]):
         return self._in_span(work) if self.plan.is_traced and moment() is not None else work
 
     async def _hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
-        """Run a hedged call, whose attempts overlap. So no attempt needs a time limit of its own."""
+        """Run a hedged call, and return its result. Its attempts overlap, so they need no time limits of their own."""
 
         async def once(number: int) -> T:
             self.plan.group.counts["hedges"] += number > 0
@@ -93,7 +93,7 @@ class Course(Attempts[PooledChannel]):
             raise
 
     async def _in_span(self, work: Awaitable[T]) -> T:
-        """Give the spans of all attempts a common parent."""
+        """Await `work` in a tracing span, which becomes the parent of the spans of all attempts."""
         with span(self.rules.path[1:], {"grpc.target": self.plan.group.name}):
             return await work
 

@@ -132,13 +132,13 @@ class EndpointGroup:
         return member
 
     def _is_pending(self, since: float) -> bool:
-        """Return whether a resolver or a dial may still bring an endpoint."""
+        """Return whether an endpoint may still become ready, because a resolver or a dial has not finished."""
         if any(source.found is None and not source.problem for source in self._sources):
             return True
         return any(member.is_pending(since) for member in self.members.values())
 
     def problems(self) -> str:
-        """Return why no endpoint takes calls."""
+        """Return an error text that lists why no endpoint takes calls."""
         problems = [source.problem for source in self._sources if source.problem]
         for endpoint, one in self.members.items():
             problems.append(
@@ -218,7 +218,7 @@ class EndpointGroup:
         return counts
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the states and counts as metrics."""
+        """Yield metrics: the number of endpoints in each state, and the balancer's counters."""
         for state, count in self.states().items():
             yield Sample("orbit_balancer_endpoints", count, {"target": self.name, "state": state})
         for name, count in self.counts.items():

@@ -79,7 +79,7 @@ class Member(Backend):
             self._dialling.add_done_callback(self._dialled)
 
     def _dialled(self, dial: asyncio.Task[None]) -> None:
-        """Let the next call dial again if this dial has ended with its event loop."""
+        """Handle the end of a dial's task. If it was cancelled, as when its loop ends, let the next call dial again."""
         if dial is self._dialling and dial.cancelled():
             self._dialling = None
             if self.awaited_until > -inf:  # else it was found down, or removed

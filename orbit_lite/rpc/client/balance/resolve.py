@@ -52,7 +52,10 @@ TargetLike: TypeAlias = str | Address | Resolver | Sequence[str | Address | Reso
 
 
 def sources_of(target: TargetLike, credentials: Credentials) -> list[Source]:
-    """Return the sources of a target, in its order. Raises ParseError, and ConfigurationError if it is empty."""
+    """Return a `Source` of endpoints for each address, DNS name or resolver in a channel's target, in order.
+
+    Raises ParseError, and ConfigurationError if the target is empty.
+    """
     if isinstance(target, str):
         target = target.split(",")
     parts = [target] if isinstance(target, Address) or callable(target) else target
@@ -86,7 +89,7 @@ class Source:
 
     @property
     def is_fixed(self) -> bool:
-        """Whether its endpoints never change."""
+        """Whether this source is a fixed address, so that its endpoints never change."""
         return self._resolver is None
 
     def refresh(self) -> None:

@@ -97,7 +97,10 @@ class Hedging(NamedTuple):
 
     @classmethod
     def of(cls, config: RetryConfig) -> Hedging | None:
-        """Return the policy for idempotent methods that have none in a service config."""
+        """Return the hedging policy for idempotent methods that have no policy in a service config.
+
+        Return None if `config` sets no `hedging_delay`.
+        """
         # One hedge at most: when all endpoints are slow, each further one adds the whole load again.
         return None if config.hedging_delay is None else cls(2, config.hedging_delay, config.retryable_codes)
 
