@@ -100,7 +100,7 @@ class Observers:
                         self._watch.cancel()
 
     def _watch_callback(self, callback: object, *, has_successor: bool) -> None:
-        """Name a callback in the log, once, if it runs for long while other callbacks wait."""
+        """Start a timer that logs one warning if this callback runs for long while other callbacks wait."""
         loop = asyncio.get_running_loop()
 
         def check() -> None:
@@ -159,7 +159,7 @@ class Changes:
         self.signal()
 
     def _log_fault(self, fault: str | None) -> None:
-        """Log a peer's fault, but not as often as the peer may repeat it."""
+        """Log that a peer has broken a safety rule, at most once in `_FAULT_PAUSE` seconds."""
         now = asyncio.get_running_loop().time()
         if now >= self._next_fault:
             self._fault, self._next_fault = fault, now + _FAULT_PAUSE

@@ -40,7 +40,10 @@ def check_types(data: object, client: object, seq: object, since: object) -> Non
 
 
 def check_size(data: bytes, client: str, limit: int) -> None:
-    """Raise ParseError for a command that the leader would refuse, before it fails others that travel with it."""
+    """Raise ParseError if a command or its client's name is too large, or the name has no UTF-8 form.
+
+    The leader would refuse such a command, and with it the other commands of the same batch.
+    """
     if len(data) > limit:
         raise ParseError(f"command of {len(data)} bytes: at most max_entry_bytes={limit}")
     try:
@@ -99,7 +102,10 @@ class Requests:
         return not is_hopeless and await self.pause(deadline)
 
     def _leader_to_ask(self) -> NodeId:
-        """Return the leader of a node that does not lead. Raises NotLeader with the reason if it cannot be asked."""
+        """Return the leader to which this follower forwards requests.
+
+        Raises NotLeader if no leader is known, or if the transport cannot forward.
+        """
         core = self._core
         if core.leader is None:
             raise NotLeader(f"{core.node_id} knows no leader to ask{self._why_no_leader()}")
@@ -112,7 +118,10 @@ class Requests:
         return core.leader
 
     def _why_no_leader(self) -> str:
-        """Return the end of a sentence that names the voters which this node waits for; empty if there are none."""
+        """Return a suffix for an error text that says why no leader is known, or "" if the reason is unknown.
+
+        The suffix names the voters that an election waits for, or says that this node is no member.
+        """
         core, errors = self._core, self._driver.peer_errors
         if not core.is_member(core.node_id):
             return "; it is no member: it was not added yet, or was removed"
@@ -182,7 +191,7 @@ class Requests:
                     raise ProposalDropped(f"state machine {kind!r} was not introduced in time: {error}") from error
 
     async def _check_kind(self, kind: str, deadline: float) -> None:
-        """Return once all members are known to have a machine. The errors name the member that is waited for."""
+        """Wait until all members are known to have the state machine `kind`. Errors name the member at fault."""
         peers = self._driver.peers
         is_optional = kind in self._driver.replica.machines._optional
         if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
@@ -216,7 +225,10 @@ class Requests:
         return proposal
 
     async def decided(self, term: int, index: int, deadline: float) -> bytes:
-        """Return the result of the entry at index if it has that term. Raises ProposalLost."""
+        """Wait until the entry at `index` is applied, and return its result.
+
+        Raises ProposalLost if that entry has another term than `term`.
+        """
         return await self._result(self._driver.place(Proposal(), term, index), deadline)
 
     async def _result(self, proposal: Proposal, deadline: float) -> bytes:

@@ -137,7 +137,7 @@ class Peers:
         raise refusal
 
     def is_removed(self) -> bool:
-        """Return whether this node was a member, and its own log or a peer says that it is none any more."""
+        """Return whether this node was removed from the cluster, according to its own log or to a peer."""
         core = self.core
         if not self._was_member:
             return False
@@ -188,7 +188,7 @@ class Peers:
             self.spawn(self._ask_around())
 
     def believe(self, said: Introduction) -> None:
-        """Trust the members that a node lists in its introduction, because the operator has named that node."""
+        """Trust the members that another node lists in its answer `said`, because the operator has named that node."""
         now = asyncio.get_running_loop().time()
         self._vouching.end((said,), self.store.peers(), self.core.configuration.founding, now)
 
@@ -247,7 +247,10 @@ class Peers:
         return None
 
     async def lacks(self, node_id: NodeId) -> str:
-        """Return why a member does not have the whole state yet; empty if it does, or if it cannot be asked."""
+        """Ask a member whether it has the whole replicated state, and return the reason if it does not.
+
+        Return "" if it has the state, or if the transport has no way to ask it.
+        """
         try:
             return "" if self._asking is None else (await self._asking.ask_who(node_id)).lacks
         except NodeNotFound:

@@ -40,7 +40,10 @@ class Vouching:
         self.has_asked = False
 
     def counts(self, node_id: NodeId, store: str) -> bool:
-        """Return whether a member vouched for the node. Raises WipedNode if it did so for another store."""
+        """Return whether a known member has listed `node_id` as a member.
+
+        Raises WipedNode if the node was listed with another log store than `store`.
+        """
         if (known := self._stores.get(node_id)) is None:
             return False
         check_store(node_id, store, known or None, "sender")
@@ -51,7 +54,10 @@ class Vouching:
         return self._stores.get(node_id, "")
 
     def begin(self, now: float) -> bool:
-        """Begin a round of questions, and return True; or return False if a round is under way or has just ended."""
+        """Begin a round of asking known nodes for their member lists, and return True.
+
+        Return False if a round is under way or has just ended.
+        """
         if self._is_asking or now < self._next:
             return False
         self._is_asking = True
@@ -83,7 +89,7 @@ class Vouching:
             self._stores = found
 
     def is_replaced_by(self, members: Iterable[NodeId]) -> None:
-        """Forget the vouching for these members, because this node's own configuration names them now."""
+        """Forget what other nodes have reported about these members: this node's own configuration names them now."""
         for member in members:
             self._stores.pop(member, None)
 
