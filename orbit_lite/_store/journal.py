@@ -332,9 +332,11 @@ class Journal:
     async def _calls_after(self, position: tuple[int, int], limit: int) -> Sequence[tuple[int, int, LaterCall]]:
         calls: list[lite.RecordedCall] = []
         start: tuple[int, int] | None = position
+        page_size = limit
         while start is not None and len(calls) < limit:  # the tables may still have calls that are gone
-            page, start = await self._store.read(partial(RecordsState.calls_after, position=start, limit=limit))
+            page, start = await self._store.read(partial(RecordsState.calls_after, position=start, limit=page_size))
             calls += [call for _, call in page]
+            page_size *= 2  # each read looks at all unwritten calls, and may not yield to the event loop
         calls.sort(key=attrgetter("at_ms", "number"))
         return [(call.at_ms, call.number, call_from_proto(call)) for call in calls[:limit]]
 

@@ -430,3 +430,21 @@ async def test_a_journal_waits_for_a_crowd_until_it_is_back_and_briefly_if_it_is
     await asyncio.gather(*commits)
     assert journal.index - before == 1
     assert now() - began == pytest.approx(waited + 0.001, abs=0.0002)
+
+
+async def test_a_look_for_one_scheduled_call_passes_many_cancelled_calls_in_few_reads(tmp_path, monkeypatch) -> None:
+    machine = RecordsMachine(tmp_path)
+    journal = Journal(LoneLog(machine), machine, name="n1/1", clock=lambda: 0)
+    epoch = (await journal.claim(ALICE)).epoch
+    calls = [LaterCall(str(number), BOB, "ring", "[]", due=1_000 + number) for number in range(200)]
+    await journal.commit(ChangeSet([Change(ALICE, epoch, 0, 1, b"", later=calls)]))
+    machine.flush()
+    monkeypatch.setattr(machine, "_write_soon", lambda: None)  # so the tables keep the cancelled calls
+    await journal.commit(ChangeSet([Change(ALICE, epoch, 1, 2, b"", cancelled=[call.name for call in calls[:-2]])]))
+    questions, ask = [], machine.ask
+    monkeypatch.setattr(machine, "ask", lambda question: questions.append(question) or ask(question))
+    found = await journal._calls_after((1, 0), 1)
+    await journal.close()
+    machine.close()
+    assert [call.name for _, _, call in found] == ["198"]
+    assert len(questions) <= 10
