@@ -51,6 +51,7 @@ def test_a_release_in_a_new_folder_is_refused_until_it_has_the_runs(deploy, serv
 
     second = deploy("2")
     assert f"keeps its state in {first}," in refusal(port)
+    assert f"--data-dir {first}. If deploys delete old releases, move" in refusal(port)
     assert f"--data-dir {first}." in refusal(reserve_port(), "--node-id", "new", "--data-dir", "tasks.orbit")
     assert not second.exists()
     node = serve("--data-dir", first)
@@ -77,7 +78,7 @@ def test_a_note_that_names_no_project_counts_until_its_project_starts(deploy, se
     [note] = Path(os.environ["XDG_STATE_HOME"], "orbit-lite", "nodes").iterdir()
     note.rename(note.with_name(note.name.rpartition("-")[0]))  # as release 0.6.0 names it
     deploy("2")
-    assert f"--data-dir {first}." in refusal(port)
+    assert f"--data-dir {first}. Check first that the folder is this project's" in refusal(port)
     stop(serve("--data-dir", first))
     deploy("blog", database="blog")
     stop(serve())

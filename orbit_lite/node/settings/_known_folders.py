@@ -29,6 +29,9 @@ from orbit_lite.security import bookmarks
 from orbit_lite.storage._data_dir import kept_name
 
 _HASH_LENGTH = 16
+#: Advice for a project's node: on a note that names no project, and on a folder that may lie inside an old release.
+_WHOSE = "Check first that the folder is this project's: another project may have used the port. "
+_MOVE = "If deploys delete old releases, move the folder out of them, and name its new place. "
 _log = logging.getLogger("orbit_lite.node")
 
 
@@ -107,31 +110,36 @@ def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
     for note in notes:
         if not (note.is_database and config.state):
             override = "give it another --cluster-id" if note.is_database else "first delete or rename that folder"
-            raise _refusal("this project's node", note, config, folder, override)
-    _check_port(config, "?" * _HASH_LENGTH, folder, given)  # `serve` and release 0.6.0 name no project
+            advice = "" if note.is_database else _MOVE
+            raise _refusal("this project's node", note, config, folder, override, advice=advice)
+    _check_port(config, "?" * _HASH_LENGTH, folder, given, _WHOSE + _MOVE)  # `serve` and release 0.6.0 name no project
 
 
-def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Path | None) -> None:
+def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Path | None, advice: str = "") -> None:
     """Raise ConfigurationError if a note for the node's port says that this node has its state elsewhere.
 
     Args:
         pattern: a glob for the rest of the note's file name, after the port.
         folder: the empty folder that the node would use, if any.
         given: the relative `data_dir` that the user has chosen, if any.
+        advice: see `_refusal`.
     """
     for note in _notes(f"{config.port}-{pattern}"):
         if note.describes(config) and note.may_mean(config, given):
             subject = f"node {note.node_id} at port {config.port}"
-            raise _refusal(subject, note, config, folder, "give it another --node-id or --grpc-port")
+            raise _refusal(subject, note, config, folder, "give it another --node-id or --grpc-port", advice=advice)
 
 
-def _refusal(subject: str, note: _Note, config: NodeConfig, folder: Path | None, override: str) -> ConfigurationError:
+def _refusal(
+    subject: str, note: _Note, config: NodeConfig, folder: Path | None, override: str, *, advice: str
+) -> ConfigurationError:
     """Return the error for a node that would start without the state that its note names.
 
     Args:
         subject: how the message names the node.
         folder: the empty folder that the node would use, if any.
         override: the advice on how to start afresh, for a node without a folder.
+        advice: further sentences on how to resume, each followed by a space.
     """
     mistake = "start without it"
     if folder is not None:
@@ -141,7 +149,7 @@ def _refusal(subject: str, note: _Note, config: NodeConfig, folder: Path | None,
     cluster = "" if note.cluster_id == config.cluster_id else f" --cluster-id {shell_word(note.cluster_id)}"
     return ConfigurationError(
         f"{subject} keeps its state in {note.folder}, and would now {mistake}. "
-        f"To resume, start it with {options}{cluster}. If this is meant to be a new node, {override}"
+        f"To resume, start it with {options}{cluster}. {advice}If this is meant to be a new node, {override}"
     )
 
 
