@@ -38,7 +38,7 @@ GATE = f"gate or ((smoke or not slow) and not ({OWN}))"
 #: `.ci/run` repeats the short tests of these paths on PyPy, and on the newest CPython.
 SHORT_ON_PYPY = ("tests/converters", "tests/raft", "tests/rpc/client/test_pool.py", "tests/rpc/server/test_serving.py")
 SHORT_ON_NEWEST = ("tests/values", "tests/actors/workflows/replay")
-#: The session `marks` repeats the short tests of these paths: those of workflows, and of clocks that are set.
+#: The session `dormant` repeats the short tests of these paths: those of workflows, and of clocks that are set.
 WITH_DORMANT = ("tests/actors/workflows", "tests/actors/scheduled", "tests/actors/queues", "tests/jobs")
 FUZZED = ("tests/http2", "tests/codec", "tests/rpc")
 #: Ten times PyPy's defaults: most code of a test ends before compiling it pays.
@@ -271,7 +271,7 @@ def plain(session: nox.Session) -> None:
 
 
 @nox.session
-def marks(session: nox.Session) -> None:
+def dormant(session: nox.Session) -> None:
     """Run the short tests of workflows and clocks without timed recoveries, as on a node with many runs."""
     session.install(".[testing]", *groups("test", "peers"))
     run_in_workers(session, "--dormant", *(session.posargs or ["-m", SHORT, *WITH_DORMANT]))
