@@ -8,7 +8,6 @@ from contextlib import closing
 
 import pytest
 
-from orbit_lite.model.records import RUNNING_RUN_DUES
 from releases import RELEASES, environment
 from tests import needs
 
