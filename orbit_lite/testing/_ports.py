@@ -24,7 +24,7 @@ class Reservation:
     """A port of loopback that no other reservation gets until `close`. Connections are refused while nobody listens."""
 
     def __init__(self, port: int) -> None:
-        """Raises OSError if the port is reserved or in use."""
+        """Reserve a port of loopback. Raises OSError if the port is reserved or in use."""
         self.port = port
         self._lock = socket.socket()
         try:

@@ -55,7 +55,11 @@ _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 
 
 class _Cluster(Cluster):
-    """A simulated cluster with short leases, which waits for a silent workflow runner as long as default nodes do."""
+    """The simulated nodes of a `MemoryCluster`.
+
+    Their leases are short. But they wait as long as nodes with default settings before they repeat a workflow step
+    whose process has stopped answering.
+    """
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
         return super()._new_member(node_id, runner_patience=2 * NodeConfig().lease_duration, **options)
@@ -132,7 +136,7 @@ class MemoryCluster(ActorAccess):
         return task.result()
 
     def _wait_for_threads(self) -> None:
-        """Let the next jump take real time while threads work, as in `VirtualTimeLoop`."""
+        """While threads work, wait in real time before the virtual clock jumps ahead, as `VirtualTimeLoop` does."""
         if not (jump := self._world.until_next) and self._cluster.hosts:
             return
         is_blocking = any(one.process.runs and has_working_threads(one.process) for one in self._cluster.members)
@@ -167,7 +171,10 @@ class MemoryCluster(ActorAccess):
 
     @contextmanager
     def _on_demand(self) -> Iterator[None]:
-        """Let the first call start the nodes in real time, unless `play` has begun. Stop the nodes on exit."""
+        """Within the block, let the first call of an actor start the nodes in real time. Stop the nodes on exit.
+
+        If `play` has begun by then, the nodes run in its virtual time instead.
+        """
         self._may_start = True
         self._take_launches()
         try:

@@ -150,7 +150,10 @@ class LocalEtcd:
         await self.close()
 
     def _metrics(self, member: int) -> bytes:
-        """Return a member's metrics, or nothing if it does not answer. Unlike its status, they need no login."""
+        """Return the page `/metrics` of an etcd member, or b"" if the member does not answer.
+
+        Unlike a request for the member's status, this request needs no login.
+        """
         with closing(HTTPConnection(HOST, self._port("client", member), timeout=5)) as connection:
             try:
                 connection.request("GET", "/metrics")

@@ -39,7 +39,7 @@ class Shelf(Protocol):
 
 
 def entries_of(first: int, *terms: int, text: str = "") -> tuple[LogEntry, ...]:
-    """Return entries first, first + 1, … with these terms."""
+    """Return one log entry for each of `terms`, with consecutive indexes from `first` on."""
     return tuple(
         LogEntry(term, index, LiteCommand(LiteKind.DATA, "cliént", index, f"{text}{term}.{index}".encode()), index)
         for index, term in enumerate(terms, first)
@@ -59,7 +59,7 @@ def snapshot_of(machines: Machines, configuration: Configuration) -> tuple[Snaps
 
 
 def put_snapshot(store: LogStore, meta: SnapshotMeta, data: Iterable[bytes], *, first_index: int) -> None:
-    """Write a snapshot of our own state, part by part."""
+    """Write a snapshot to a store part by part, as a node does with a snapshot of its own state."""
     at = 0
     for part in data:
         store.draft_snapshot(at, part)

@@ -196,7 +196,10 @@ class MemoryNode(ActorAccess):
 
     @contextmanager
     def _on_demand(self) -> Iterator[None]:
-        """Let the first call start the node in the caller's loop, unless `play` has. Stop the node on exit."""
+        """Within the block, let the first call of an actor start the node in the caller's event loop.
+
+        If `play` has started the node by then, the call starts nothing. The node is stopped on exit.
+        """
         self._may_start = True
         self._take_launches()
         try:
@@ -224,7 +227,7 @@ class MemoryNode(ActorAccess):
             await asyncio.shield(asyncio.wrap_future(starting))
 
     async def _leave_loop(self) -> None:
-        """Stop, but keep the saved state for a call from another event loop."""
+        """Stop the node, but keep its saved state, so that a call from another event loop can start the node again."""
         self._unhook()
         await self._stop()
         self._starting, self._loop, self._restarting = None, None, asyncio.Lock()

@@ -131,12 +131,12 @@ def timestamps() -> SearchStrategy[datetime]:
 
 
 def node_statuses() -> SearchStrategy[model.NodeStatus]:
-    """Draw every status."""
+    """Draw any `NodeStatus`."""
     return st.sampled_from(model.NodeStatus)
 
 
 def node_capabilities() -> SearchStrategy[model.NodeCapabilities]:
-    """Draw types, limits and tags, and leave each out sometimes."""
+    """Draw a node's capabilities: its actor types, its limit and its tags, each of which may be missing."""
     return st.builds(
         model.NodeCapabilities,
         st.lists(_words, max_size=4).map(tuple),
@@ -146,18 +146,18 @@ def node_capabilities() -> SearchStrategy[model.NodeCapabilities]:
 
 
 def node_leases(*, node_id: SearchStrategy[model.NodeId] | None = None) -> SearchStrategy[model.NodeLease]:
-    """Draw leases of any node or of the given one, with any two times."""
+    """Draw leases of any node, or of `node_id`. The two timestamps of a lease are arbitrary."""
     owner = node_ids() if node_id is None else node_id
     return st.builds(model.NodeLease, owner, timestamps(), timestamps(), st.none() | _phrases)
 
 
 def addressable_leases() -> SearchStrategy[model.AddressableLease]:
-    """Draw leases with any two times."""
+    """Draw leases of actors. The two timestamps of a lease are arbitrary, and may be in either order."""
     return st.builds(model.AddressableLease, addressable_references(), node_ids(), timestamps(), timestamps())
 
 
 def node_infos() -> SearchStrategy[model.NodeInfo]:
-    """Draw nodes with and without a lease of their own."""
+    """Draw descriptions of nodes (`NodeInfo`), with and without a lease of that node."""
     return node_ids().flatmap(_node_infos_of)
 
 
@@ -221,7 +221,7 @@ def contents() -> SearchStrategy[model.Content]:
 
 
 def targets() -> SearchStrategy[model.Target]:
-    """Draw both kinds of target. A single node may be missing; a path has at least one."""
+    """Draw message targets: a `Unicast`, whose node may be None, or a `RoutedUnicast` over at least one node."""
     path = st.lists(node_ids(), min_size=1, max_size=4).map(tuple)
     return st.builds(model.Unicast, st.none() | node_ids()) | st.builds(model.RoutedUnicast, path)
 
@@ -258,7 +258,7 @@ def transaction_votes() -> SearchStrategy[model.TransactionVote]:
 
 
 def transaction_states() -> SearchStrategy[model.TransactionState]:
-    """Draw every state, with and without details."""
+    """Draw transaction states of every type, with and without details."""
     return st.builds(model.TransactionState, st.sampled_from(model.StateType), st.none() | _phrases)
 
 
@@ -310,7 +310,7 @@ def log_entries() -> SearchStrategy[model.LogEntry]:
 
 
 def vote_requests() -> SearchStrategy[model.VoteRequest]:
-    """Draw requests for any term."""
+    """Draw Raft vote requests for any term."""
     return st.builds(model.VoteRequest, _uint64, node_ids(), _uint64, _uint64)
 
 
@@ -348,7 +348,7 @@ def snapshot_metas() -> SearchStrategy[raft.SnapshotMeta]:
 
 
 def pre_vote_requests() -> SearchStrategy[raft.PreVoteRequest]:
-    """Draw requests for any term."""
+    """Draw Raft pre-vote requests for any term."""
     return st.builds(raft.PreVoteRequest, _uint64, node_ids(), _uint64, _uint64)
 
 
@@ -358,34 +358,34 @@ def pre_vote_responses() -> SearchStrategy[raft.PreVoteResponse]:
 
 
 def install_snapshot_requests() -> SearchStrategy[raft.InstallSnapshotRequest]:
-    """Draw chunks at any offset, including empty ones."""
+    """Draw Raft InstallSnapshot requests, with chunks at any offset, including empty chunks."""
     return st.builds(
         raft.InstallSnapshotRequest, _uint64, node_ids(), snapshot_metas(), _uint64, st.binary(max_size=40)
     )
 
 
 def install_snapshot_responses() -> SearchStrategy[raft.InstallSnapshotResponse]:
-    """Draw responses with any progress."""
+    """Draw Raft InstallSnapshot responses that report any progress of the transfer."""
     return st.builds(raft.InstallSnapshotResponse, _uint64, node_ids(), _uint64)
 
 
 def timeout_now_requests() -> SearchStrategy[raft.TimeoutNowRequest]:
-    """Draw requests of any leader."""
+    """Draw Raft TimeoutNow requests from any leader."""
     return st.builds(raft.TimeoutNowRequest, _uint64, node_ids())
 
 
 def timeout_now_responses() -> SearchStrategy[raft.TimeoutNowResponse]:
-    """Draw responses of any follower."""
+    """Draw Raft TimeoutNow responses from any follower."""
     return st.builds(raft.TimeoutNowResponse, _uint64, node_ids())
 
 
 def read_index_requests() -> SearchStrategy[raft.ReadIndexRequest]:
-    """Draw requests of any follower."""
+    """Draw Raft ReadIndex requests from any follower."""
     return st.builds(raft.ReadIndexRequest, _uint64, node_ids())
 
 
 def read_index_responses() -> SearchStrategy[raft.ReadIndexResponse]:
-    """Draw responses with and without an index and a leader."""
+    """Draw Raft ReadIndex responses, with and without an index and a leader."""
     return st.builds(raft.ReadIndexResponse, _uint64, st.none() | _uint64, st.none() | node_ids())
 
 

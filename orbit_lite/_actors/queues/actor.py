@@ -293,9 +293,9 @@ class QueueActor:
             self._batcher.notify(TicketEvent.END, ticket)
 
     async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
-        """Return whether a row is a claim (a call's placeholder in the queue) whose run has paused or ended.
+        """Return whether a row is the slot request of a queued workflow's call whose run is paused, ended or gone.
 
-        Release 0.3.0 leaves such claims behind. Another grant removes the claim.
+        Release 0.3.0 leaves such rows behind. Sending the grant once more makes the run's actor delete the row.
         """
         if not run.is_claim or run.parent is None:
             return False

@@ -44,7 +44,10 @@ class IdleLenders:
         self._not_before: dict[Need | None, float] = {}
 
     def add(self, uid: str, need: Need | None = None) -> None:
-        """Add an idle lender under its child's need. With None, `take_unread` returns the lender later."""
+        """Add a run that holds a slot while its children wait, under what its first child needs to start (`need`).
+
+        If `need` is None, it is not known yet, and `take_unread` returns the run later.
+        """
         self._needs[uid] = need
         self._by_need.setdefault(need, {})[uid] = None
 
@@ -59,25 +62,28 @@ class IdleLenders:
             self._not_before.pop(need, None)
 
     def take_unread(self) -> Iterable[str]:
-        """Take out the lenders whose needs are not known yet. The caller must `add` each again with its need."""
+        """Remove and return the uids of the runs that were added without a `Need`.
+
+        The caller must find out what each run's first child needs to start, and `add` the run again with that.
+        """
         return self._by_need.pop(None, ())
 
     def need_of(self, uid: str) -> Need | None:
-        """Return the need of a run, if it is an idle lender and its need is known."""
+        """Return what a run's first waiting child needs to start; None if that is unknown, or the run is not listed."""
         return self._needs.get(uid)
 
     def due_needs(self, now: int) -> Iterator[Need]:
-        """Yield the needs that are not postponed, in round-robin order."""
+        """Yield the start conditions (`Need`) of the waiting children in round-robin order, except postponed ones."""
         for need in self._by_need:
             if need is not None and self._not_before.get(need, 0) <= now:
                 yield need
 
     def first_with(self, need: Need) -> str:
-        """Return the uid of the lender that has waited longest with this need."""
+        """Return the uid of the run listed longest under `need`, which is what its first child needs to start."""
         return next(iter(self._by_need[need]))
 
     def postpone(self, need: Need, until: float) -> None:
-        """Leave a need out of `due_needs` until a time."""
+        """Make `due_needs` skip a start condition (`need`) until the time `until`."""
         self._not_before[need] = until
 
     def end_postponements(self) -> None:

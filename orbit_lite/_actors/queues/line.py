@@ -233,11 +233,16 @@ class Line:
     # ------------------------------------------------------------ the orders of the queue keys
 
     async def _place(self, key: str, *, was_served: bool = False) -> bool:
-        """File a queue key under READY, TIMED or neither, as its limits now require. Return whether it is READY.
+        """List a queue key as READY (its first ticket may start), TIMED (it waits for a time) or neither.
+
+        The key's limits decide.
 
         Args:
             key: the queue key.
             was_served: the key has just got a slot, so it moves behind the other ready keys of its priority.
+
+        Returns:
+            Whether the key is READY.
         """
         lane_id = lane_of(key)
         old = await self._lane(lane_id)
@@ -353,9 +358,9 @@ class Line:
         return None
 
     def _lender_for(self, need: Need) -> str | None:
-        """Return the uid of the idle lender with this need whose child may start next, or None.
+        """Return the uid of a run that may now lend its slot to a waiting child with this `Need`, or None.
 
-        A child may exceed its key's concurrency limit only to end a deadlock.
+        A child may exceed the concurrency limit of its queue key only to end a deadlock.
         """
         if need.needs_slot and not self._key_has_slot(need.key):
             return self.holders.deadlocked_lender(need.key, self._slots_per_key)

@@ -48,7 +48,7 @@ class _Page(Generic[_Value]):
     end: str
 
     def lacks(self, key: str) -> bool:
-        """Return whether the group surely has no such row."""
+        """Return whether the cached rows prove that the group has no row with this key."""
         return key < self.end and key not in self.rows
 
 

@@ -56,7 +56,10 @@ def class_path(error: BaseException) -> str:
 
 
 def run_failure_key(run: RunRow) -> bytes:
-    """Return the row key for the exception that has ended a run. Keys from before it started over are lower."""
+    """Return the key of the row that stores the exception which has ended a run.
+
+    The key grows each time the run starts over (`start_over`), so the failures of earlier rounds sort before it.
+    """
     return bytes.fromhex(run.uid) + key_of_position(run.first)
 
 

@@ -11,7 +11,7 @@ from orbit_lite.errors import quote
 from orbit_lite.model import AddressableReference
 from orbit_lite.model._actor_text import actor_from_text
 
-#: Ends the `method` of a claim, and follows its run's uid in its id; see `workflows.execution.claims`.
+#: Ends the `method` of a slot request, and follows its run's uid in its id; see `workflows.execution.claims`.
 CLAIM: Final = "$slot"
 
 
@@ -72,7 +72,7 @@ class ChildRun(NamedTuple):
 
     @property
     def is_claim(self) -> bool:
-        """Whether this is a claim: a placeholder that represents its parent's call of a workflow in a queue."""
+        """Whether this is no real child run, but a slot request, for the parent's call of a queued workflow."""
         return self.method.endswith(CLAIM)
 
     @property

@@ -219,7 +219,7 @@ async def _add_flag(records: Records, actor: AddressableReference, run_id: str) 
 
 
 async def _page_of(source: AsyncIterator[_Read], asked: FindRuns, wanted: Collection[str]) -> tuple[RunPage, int]:
-    """Return the first page of the wanted runs, and how many reads it has taken."""
+    """Collect one page of the runs in `source` that match the request. Return it with the number of reads it took."""
     limit = min(asked.limit or _PAGE, _PAGE)
     listed: list[tuple[AddressableReference, RunRow]] = []
     reads = 0

@@ -32,7 +32,7 @@ def problem_of_paused(run: RunRow) -> Problem:
 
 
 def problem_of_waiting(run: RunRow) -> Problem:
-    """Return the kind of problem that delays a waiting run. OTHER means that a child run has a problem."""
+    """Classify the saved message on what delays a waiting run. OTHER means that a child run is the cause."""
     if not run.problem:
         return Problem.NONE
     return Problem.RETRYING_STEP if run.problem.startswith(_RETRYING_STEP) else Problem.OTHER

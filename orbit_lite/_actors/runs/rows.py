@@ -156,7 +156,7 @@ class RunRow(Row):
     #: The `queue_key` and the `priority` of a delayed run, which has no ticket yet.
     placement: Placement | None = None
     has_claims: bool = False
-    #: The id of its parent's claim, if the run was started inside that call.
+    #: If the parent has started the run inside a call of a queued workflow, the id of that call's row (slot request).
     within: str = ""
     #: The stamp to assume for saved values without a stamp. It is BLANK once an operator has confirmed that the values
     #: need no upgrade.
@@ -207,11 +207,15 @@ class RunRow(Row):
 
     @property
     def is_claim(self) -> bool:
-        """Whether this row is a claim: a placeholder that represents its parent's call of a workflow in a queue."""
+        """Whether this row is no real run, but a slot request: it stands for its parent's call of a queued workflow."""
         return self.method.endswith(CLAIM)
 
     def may_fit(self, program: str) -> bool:
-        """Return whether the run is paused for code that does not fit, and has not yet tried this program digest."""
+        """Return whether newly deployed code might let this run continue.
+
+        That is so if the run has paused because its code did not match its saved steps, and has not yet tried the code
+        with the digest `program`.
+        """
         return self.status is RunState.PAUSED and bool(self.unfit) and program not in self.unfit
 
     def has_ticket(self, ticket: Ticket) -> bool:

@@ -201,9 +201,9 @@ class RunRows(Spaces):
         return None if run_id is None else await self.run(run_id.decode())
 
     def accepted_run(self, run_id: str) -> RunRow | None:
-        """Return a run from the write buffer, if a finished turn has changed it and the commit is under way.
+        """Return a run's row from the write buffer, if a finished turn has changed it and the commit is under way.
 
-        This needs no turn, because nothing rolls such a change back.
+        The caller need not hold the actor's turn, because nothing rolls such a change back.
 
         Returns:
             None if the buffer lacks the run, or if the run may have a trace, which only the method `run` reads.
@@ -262,13 +262,13 @@ class RunRows(Spaces):
             self.save_trace(run)
 
     async def claim_ids(self, run: RunRow) -> AsyncIterator[str]:
-        """Yield the ids of a run's claims: the rows that wait for or hold a queue slot for one of its calls."""
+        """Yield the ids of a run's slot requests: the rows that wait for or hold a queue slot for one of its calls."""
         prefix = (run.uid + CLAIM).encode()
         async for key, _ in self.reader(RUNS).scan(prefix, after(prefix)):
             yield key.decode()
 
     def drop_claim(self, claim: RunRow) -> None:
-        """Delete the row of a claim, which stands for a run's call in a queue."""
+        """Delete a slot request: the row that stands for a run's call of a queued workflow."""
         self.write(RUNS, {claim.id.encode(): None})
 
     async def purge(self, run: RunRow) -> bool:
@@ -299,7 +299,7 @@ class RunRows(Spaces):
         return True
 
     async def is_all_gone(self) -> bool:
-        """Return whether the actor has no runs left, and no space other than the spaces of runs."""
+        """Return whether the actor has no runs left, and no row spaces (named groups of rows) but those for runs."""
         if {*self._buffer.names()} - {RUNS, OPEN, STEPS, FAILURES, TRACES, INBOX, SIGNALS, KEYS}:
             return False
         return not [key async for key, _ in self.reader(RUNS).scan(b"", None, limit=1)]
@@ -355,7 +355,7 @@ class RunRows(Spaces):
 
     @property
     def inbox(self) -> range:
-        """The positions of the signals that have not reached all their runs."""
+        """The range of the inbox positions whose signals have not been copied to all their runs yet."""
         return positions_in(self._buffer.header(INBOX))
 
     def send(self, signal: Signal) -> None:

@@ -61,7 +61,10 @@ def unchanged(call: lite.RecordedCall) -> lite.RecordedCallUpdate:
 
 
 def next_round(call: lite.RecordedCall, now: int) -> lite.RecordedCallUpdate | None:
-    """Return the update that saves a repeating call's next time before an attempt, or None if it is saved."""
+    """Return the update that saves when a repeating call is due next. It must be saved before the call is attempted.
+
+    Return None if that time is saved already.
+    """
     plan = plan_for(call, call.due_ms)
     if plan is None:
         plan = plan_for(call, call.next_ms)
@@ -181,9 +184,9 @@ class Corrections:
                 self.begin(with_drivers=False)
 
     def begin(self, *, with_drivers: bool = True) -> None:
-        """Start a background scan of all calls, and cancel any scan that is under way.
+        """Start a background scan for scheduled calls that a wrong clock has timed too late. Cancel any running scan.
 
-        With `with_drivers=False`, the scan leaves the waits alone that the library has chosen for its own calls.
+        With `with_drivers=False`, the scan skips the library's own calls whose times the library has chosen.
         """
         if self._looking is not None:
             self._looking.cancel()

@@ -170,7 +170,10 @@ class Deliveries:
         await self._tasks.cancel()
 
     def _treatment_of(self, actor: str, call: SavedCall) -> Treatment:
-        """Return how to treat a call that an actor has scheduled. A feature with calls of its own overrides this."""
+        """Return the delivery rules for a scheduled call: here, the ordinary rules.
+
+        A subclass overrides this for the calls that the library schedules itself, such as those of workflows.
+        """
         return _ORDINARY
 
     def _longest_wait_of(self, actor: str, call: SavedCall) -> int | None:
@@ -257,7 +260,10 @@ class Deliveries:
         return min(self._longest_pause, _SLOW) if self._quick else self._longest_pause
 
     def _room(self, moment: float) -> int:
-        """Return how many more calls may begin. They all take their first step in one round of the event loop."""
+        """Return how many more scheduled calls may begin now.
+
+        The number is limited because all new calls start to run in the same round of the event loop.
+        """
         at_once = _AT_ONCE_IN_STRAIN if self._strain.is_on() else _AT_ONCE
         doublings = min(self._for_drivers.actors // at_once, _MAX_DOUBLINGS)
         slow = _SLOW * 2**doublings + _LAGS * self._lag
@@ -394,14 +400,17 @@ class Deliveries:
         )
 
     async def _recount(self) -> None:
-        """Forget the failing calls that have succeeded, or were cancelled or parked. Raises OrbitError."""
+        """Update the set of the calls that keep failing: drop any that has succeeded, or was cancelled or parked.
+
+        Raises OrbitError.
+        """
         for number in self._failing - self._under_way.keys():
             stored = await self._store.read(partial(RecordsState.call, number=number))
             if stored is None or not _keeps_failing(stored[1]):
                 self._failing.discard(number)
 
     async def find(self, due: int, limit: int) -> dict[int, LaterCall]:
-        """Return the oldest `limit` scheduled calls with this due time, by their numbers. Raises OrbitError."""
+        """Return the oldest `limit` scheduled calls with this due time, as a dict by call number. Raises OrbitError."""
         calls = await self._store.read(lambda state: state.calls_at(due, limit))
         return {call.number: call_from_proto(call) for _, call in calls}
 

@@ -44,7 +44,7 @@ class CallProblem(Enum):
 
 
 def read_problem(problem: str) -> CallProblem:
-    """Return what the saved `problem` of a scheduled call means."""
+    """Classify the error text that was saved for a scheduled call's last attempt."""
     if not problem:
         return CallProblem.NONE
     if problem.startswith(InvocationFailed.prefix) or _METHOD_FAILED.match(problem):
@@ -55,6 +55,6 @@ def read_problem(problem: str) -> CallProblem:
 
 
 def write_problem(error: OrbitError, *, has_no_host: bool) -> str:
-    """Return the `problem` to save for a failed attempt."""
+    """Return the error text to save for a failed attempt at a scheduled call. `read_problem` classifies that text."""
     problem = str(error)[:_MAX_ERROR]
     return _NO_HOST + problem if has_no_host else problem

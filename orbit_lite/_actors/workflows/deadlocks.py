@@ -80,9 +80,10 @@ class RunDeadlockDetector(DeadlockDetector):
         return await self.any_waits([call], query)
 
     def _may_await_run(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a call may keep waiting for a run, or might be in a deadlock with it.
+        """Return True if a call may keep waiting for a workflow run, and False if the wait might be a deadlock.
 
-        The run, or a run ahead of it in a queue, may need an actor that one of the call's callers has locked.
+        A deadlock is possible if one of the call's callers has locked an actor: the run, or a run ahead of it in a
+        queue, may need that actor.
         """
         caller = call.parent or call.caller
         while caller is not None:

@@ -402,9 +402,9 @@ def _describe(
 
 
 def _held_by(instance: object) -> dict[int, object]:
-    """Return an actor and its attributes by id, as the objects that a step must neither copy nor compare.
+    """Return an actor instance and its attributes' values, by `id()`. A step must neither copy nor compare them.
 
-    They need this exception because a client, or a fake of it, may be a dataclass.
+    Otherwise an attribute that is a dataclass, as a client or a fake client may be, would be treated as plain data.
     """
     attributes = list(getattr(instance, "__dict__", {}).values())
     return {id(value): value for value in (instance, *attributes)}
@@ -440,7 +440,10 @@ def _launch_in(args: Sequence[Any], keywords: dict[str, Any]) -> Launch:
 
 
 def _step_for(start: Launch, context: Any) -> Step:
-    """Return a step that creates a run in the commit that saves the step, and so only once, whatever the run's id."""
+    """Return a step that launches a workflow run.
+
+    The run is created in the commit that saves the step, so it is created only once, even without a fixed run id.
+    """
     target = start.target
     if target.caller is not context._way():
         raise Misuse("a workflow launches only workflows of `self` and of `self.context.actor(…)`")
@@ -503,11 +506,10 @@ class _Refusal(enum.Enum):
 
 
 def _refusal_in(error: InvocationFailed) -> _Refusal:
-    """Return why an actor has refused a step's call with an idempotency key, or NONE if its method has failed.
+    """Return why an actor has refused a step's call with an idempotency key, or NONE if the method itself has failed.
 
-    An earlier release says only in its message that the operation "once" has failed and not the method, and that it
-    does not know the operation. So the name at the start of the message, and the words "cannot do", are a part of the
-    wire format.
+    Earlier releases show a refusal only in the error's message: it begins with the name of the system method WORKFLOW,
+    and says "cannot do" if the release does not know the operation "once". Both texts are part of the wire format.
     """
     if not error.message.startswith(WORKFLOW):
         return _Refusal.NONE

@@ -108,7 +108,7 @@ class ScenarioSimulation(Cluster):
 
     @property
     def now(self) -> float:
-        """Seconds since the run began, with the skipped ones."""
+        """The virtual seconds since the simulation began, including the idle time that it has skipped."""
         return self.world.now + self.client.process.ahead
 
     @property
@@ -207,7 +207,14 @@ class ScenarioSimulation(Cluster):
     # ------------------------------------------------------------ faults
 
     def _moment(self, member: Member, when: str, *, delay: float = 0.0) -> str:
-        """Draw whether a fault hits this node once its running callback has ended. Return the kind of fault, or ""."""
+        """Decide at random whether a fault hits a node at this point, once the node's running callback has ended.
+
+        Args:
+            when: names the point, such as "after the step 'charge'". Each repetition of a point lowers the chance.
+
+        Returns:
+            The kind of fault, or "" for none.
+        """
         self._moments[when] += 1
         luck = self._luck
         if self.is_healing or not member.process.runs or luck.random() >= self._chance / self._moments[when]:

@@ -92,7 +92,7 @@ class SteppedThreads(Threads):
             _real_sleep(_POLL)
 
     def end(self) -> None:
-        """End all threads after the run, and wait for those that slept."""
+        """End all worker threads after the simulation. Wake any that sleep in virtual time, and wait for them."""
         self._is_closed = True
         for job, gate in list(self._asleep.items()):
             gate.set()

@@ -54,7 +54,7 @@ class Trace:
         self._states: dict[AddressableReference, bytes | None] = {}
 
     def add(self, who: str, what: str, *, is_fault: bool = False) -> None:
-        """Add a line."""
+        """Add a line to the trace that says what `who` does at the current virtual time."""
         line = f"{time_of(self._now()):>10}  {who:<5} {' '.join(what.split())}"
         if not self.is_closed:
             self._lines.append((_cut(line, _LINE), is_fault))

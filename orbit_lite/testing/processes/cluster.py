@@ -92,7 +92,7 @@ class NodeProcess:
 
     @property
     def log(self) -> Path:
-        """The file with the output of all its processes."""
+        """The file that collects the node's output, across its restarts."""
         return self.folder.with_suffix(".log")
 
     def start(self) -> None:
@@ -155,7 +155,7 @@ class NodeProcess:
         return None if reply is None else json.loads(reply)
 
     async def digest(self) -> bytes | None:
-        """Return a hash of its state machine, or None if it does not answer."""
+        """Return a hash of the node's state machine, or None if the node does not answer."""
         return await self._ask(DIGEST)
 
     async def _ask(self, path: str) -> bytes | None:

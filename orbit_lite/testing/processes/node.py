@@ -51,7 +51,7 @@ def members(texts: Sequence[str]) -> dict[NodeId, str]:
 
 
 async def run(options: argparse.Namespace, machine: StateMachine, services: Services) -> None:
-    """Serve until stdin closes."""
+    """Run a Raft node with this state machine until SIGTERM arrives or stdin closes."""
     ending = asyncio.Event()
     loop = asyncio.get_running_loop()
 

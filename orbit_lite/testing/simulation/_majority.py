@@ -186,7 +186,10 @@ class MajoritySimulation(Driver):
     def _lose_large_messages(
         self, leader: _Member, followers: list[_Member], many: float, way: float, reads: float
     ) -> None:
-        """Break the links of a minority with the leader: from those members, or in both directions."""
+        """Lose the large messages of a minority that includes the leader, and expect the other members to commit.
+
+        The fault hits the messages that the minority sends, or the messages in both directions.
+        """
         count = int(many * (len(followers) // 2))
         broken, healthy = [leader, *followers[:count]], followers[count:]
         is_both_ways = way < 0.5
@@ -202,7 +205,10 @@ class MajoritySimulation(Driver):
         self._expect(healthy, 1, _RECOVERY[self._reports_bytes] * len(broken), may_elect=True)
 
     def _read_far_away(self, leader: _Member, followers: list[_Member], who: float, distance: float, _: float) -> None:
-        """Read without a pause. Hundreds of rounds begin before the distant member has answered the first."""
+        """Make one follower distant, let the leader read without a pause, and expect all members to apply a write.
+
+        The leader begins hundreds of read rounds before the distant follower has answered the first round.
+        """
         distant = followers[int(who * len(followers))]
         self._network.delay(between([distant.name], self._network.hosts), 0.2 + 0.1 * distance, inf)
         leader.process.spawn(self._keep_reading(leader, pause=0.0))
@@ -210,7 +216,7 @@ class MajoritySimulation(Driver):
         self._expect(self._members, 1, 2.0)
 
     def _slow_down_apply(self, leader: _Member, followers: list[_Member], who: float, how: float, _: float) -> None:
-        """Propose a burst, while the machine of the leader, of the followers, or of all members is slow."""
+        """Propose a burst of commands while the state machine of the leader, the followers or all members is slow."""
         seconds = (0.02, 0.05, 0.25)[int(how * 3)]
         for member in ([leader], followers, self._members)[int(who * 3)]:
             member.apply_seconds = seconds
@@ -242,7 +248,10 @@ class MajoritySimulation(Driver):
             await asyncio.sleep(pause)
 
     def _expect(self, members: list[_Member], count: int, seconds: float, *, may_elect: bool = False) -> None:
-        """End the hardship once the members have applied so many commands. That must happen in time."""
+        """End the fault once each of `members` has applied `count` commands. Fail the run if that takes over `seconds`.
+
+        Unless `may_elect` is set, a change of the leader fails the run, too.
+        """
         world, deadline, term = self.world, self.world.now + seconds, self._term()
 
         def look() -> None:

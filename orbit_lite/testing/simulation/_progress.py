@@ -52,7 +52,10 @@ class ProgressChecks:
         self.world.wait(self._promote_next, self.patience, rule="promotion")
 
     def join_under_load(self) -> None:
-        """Add a distant or slow node while entries never pause. Raises Violation unless it votes and commits go on."""
+        """Add a distant or slow node to the cluster during a steady stream of writes.
+
+        Raises Violation unless the node becomes a voter, and entries keep being committed.
+        """
         world = self.world
         leader = self.leader()
         outsiders = [node for node in self.nodes if leader is not None and not leader.core.is_member(node.node_id)]
@@ -81,7 +84,7 @@ class ProgressChecks:
             leader.pump()
 
     def _add_learner(self, node: SimulatedNode) -> str:
-        """Return why the node is no member yet; empty once that is committed."""
+        """Ask the leader to add a node as a learner. Return why that is incomplete, or "" once it is committed."""
         leader = self.leader()
         if leader is None or leader.core.is_changing:
             return "no leader has a committed configuration"

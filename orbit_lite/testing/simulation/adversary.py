@@ -36,7 +36,7 @@ _INTERVAL = 2.5  # seconds between two attacks, on average
 
 
 def worst_config(config: RaftConfig, luck: Callable[[], float]) -> RaftConfig:
-    """Return a configuration with leases in half of all cases, quick elections, and entries sent one by one."""
+    """Return a Raft configuration that provokes bugs: quick elections, often tiny batches, and often lease reads."""
     return replace(
         config,
         lease_reads=luck() < 0.5,
@@ -116,7 +116,7 @@ class Adversary:
         return [node for node in self.simulation.nodes if node is not leader and node.node_id in voters]
 
     def _cut_off_leader(self, leader: SimulatedNode) -> bool:
-        """Isolate the leader until another one is elected while the old one may still believe that it leads."""
+        """Isolate the leader briefly, so that a successor is elected while the old leader may think it still leads."""
         span = self.simulation.raft.election_timeout_min * (0.9 + 1.6 * self._random.random())
         self.simulation.faults.isolate(leader, span)
         if self.simulation.raft.lease_reads:
@@ -152,7 +152,10 @@ class Adversary:
         return True
 
     def _deafen(self, deaf: SimulatedNode, leader: SimulatedNode) -> None:
-        """Cut the link between two nodes, and stop clients from writing, so that the deaf one's log can win."""
+        """Cut the link between the node `deaf` and the leader, and pause the clients' writes meanwhile.
+
+        The log of `deaf` thus stays up to date, so that this node can win an election.
+        """
         span = 2 * self.simulation.raft.election_timeout_max
         for client in self.simulation.clients:
             client.quiet_until = self.world.now + _LULL + span
@@ -197,7 +200,10 @@ class Adversary:
     # ---------------------------------------------------------------- legal, and at its worst
 
     def _with_poor_hint(self, response: Response) -> Response:
-        """Worsen a refusal's hint: a follower may name any index before the mismatch, and other programs do."""
+        """Lower the log index that a refused AppendEntries suggests to the leader, by a random amount.
+
+        A follower may name any index before the mismatch, and other implementations of Raft do.
+        """
         if isinstance(response, AppendEntriesResponse) and not response.success:
             return replace(response, last_log_index=int(response.last_log_index * self._random.random()))
         return response

@@ -103,7 +103,7 @@ class SimulatedClient:
         return operation, self.workload.command(operation)
 
     def _choose(self, leader: NodeId | None) -> None:
-        """Choose the leader that a node named, or any node that the client knows from the start."""
+        """Choose the node for the next attempt: `leader` if a node has named one, or else a random initial node."""
         if leader is not None and leader in self.everyone:
             self._target = self.everyone[leader]
             return
@@ -159,7 +159,7 @@ class SimulatedClient:
         return True
 
     def finish(self) -> None:
-        """Record the operation that is still under way."""
+        """At the end of the run, add an unanswered write to the history as a call without an end."""
         if self._is_waiting and self.command is not None:
             self.calls.append(Call(self.name, self.operation, self._start))
         self._is_waiting = False

@@ -98,7 +98,7 @@ class SimulatedDisk(MemoryLogStore):
     # ---------------------------------------------------------------- writing
 
     def begin(self, write: Write) -> None:
-        """Begin a write. After a StoreFailed nothing of it is written."""
+        """Begin a write. Raises StoreFailed, and writes nothing, if the disk is full or an earlier write has failed."""
         if self.failed:
             raise StoreFailed("the store refuses writes since one failed")
         if self.fails_next == "full":

@@ -196,7 +196,7 @@ class Faults:
         return f"{node.name}: {duration(length, 3600.0):.2f} s ahead"
 
     def _clock_drift(self, who: float, how: float, _: float) -> str:
-        """Make a clock fast or slow. With lease reads, two clocks differ by at most the configured share."""
+        """Make a node's clock run fast or slow. With lease reads, the drift stays within `max_clock_drift`."""
         node = self._node(who)
         bound = self.simulation.raft.max_clock_drift / 2 * 0.95 if self.simulation.raft.lease_reads else 0.6
         node.process.set_clock(rate=1 + (how * 2 - 1) * bound)
@@ -220,7 +220,10 @@ class Faults:
         return ""  # it counts once the node votes
 
     def _promote_soon(self, node: SimulatedNode, attempts: int) -> None:
-        """Try for a while. Faults may prevent the vote; it is then due after their end, see `ProgressChecks`."""
+        """Try to promote a learner to a voter, and retry up to `attempts` times.
+
+        If faults prevent that, `ProgressChecks` requires the promotion after the faults have ended.
+        """
         leader = None if self.simulation.is_healing else self._settled_leader()
         if leader and node.node_id in leader.core.configuration.learners and self._change(leader, [node], 0.0, True):
             self.world.coverage["add voter"] += 1
@@ -258,7 +261,7 @@ class Faults:
         return self._change(leader, [self.simulation.by_id[member.node_id] for member in members], who, None)
 
     def _settled_leader(self) -> SimulatedNode | None:
-        """Return the leader, unless a member that lost its store waits for its removal."""
+        """Return the leader. Return None if no leader runs, or a member that lost its store is not removed yet."""
         leader = self.simulation.leader()
         return leader if leader is not None and leader.process.runs and not self.wiped else None
 

@@ -81,7 +81,10 @@ _UNKNOWN = -1  # a term that only a snapshot had
 
 
 def _voted(voter: SimulatedNode, candidate: SimulatedNode, term: int) -> bool:
-    """Return whether the voter's current or former disk confirms the vote. A later term hides it, so it counts."""
+    """Return whether the voter's current disk, or a former disk, shows its vote for `candidate` in `term`.
+
+    A disk with a later term also counts, because that term has overwritten the vote.
+    """
     states = [disk.hard_state for disk in (voter.disk, *voter.former_disks)]
     return any(state.term > term or (state.term, state.vote) == (term, candidate.node_id) for state in states)
 
@@ -399,7 +402,7 @@ class Invariants:
     # ---------------------------------------------------------------- what clients are told
 
     def read(self, node: SimulatedNode, attempt: Attempt, index: int) -> None:
-        """Check a read that will be answered once index is applied."""
+        """Check that a read at the log index `index` sees all writes that were acknowledged before the read began."""
         if index < attempt.floor:
             self._fail("fresh read", node, f"reads at {index}; {attempt.floor} was acknowledged before the read began")
 

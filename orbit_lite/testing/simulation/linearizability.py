@@ -106,9 +106,9 @@ def check_linearizability(
 def _shortest_prefix(
     part: Sequence[Call[OperationT]], model: Model[OperationT], limit: int
 ) -> Sequence[Call[OperationT]]:
-    """Return the shortest beginning of a part that has no order.
+    """Return the shortest prefix of one partition's history that is not linearizable.
 
-    Calls that ended after this beginning count as calls without an end.
+    Calls that ended after this prefix count as calls without an end.
     """
     ends = sorted(call.end for call in part if call.end is not None)
     first = bisect_left(ends[:-1], True, key=lambda end: _has_order(_until(part, end), model, limit) is False)

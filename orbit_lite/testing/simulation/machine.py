@@ -155,7 +155,10 @@ class Replica:
         self.sessions: dict[str, tuple[int, bytes]] = {}
 
     def apply(self, index: int, client: str, seq: int, data: bytes) -> bytes | None:
-        """Apply a command and return its result, or do nothing and return None if the session has a newer one."""
+        """Apply a client's command once, and return its result.
+
+        A repeat of the client's last command gets the saved result. An older command is ignored, and gives None.
+        """
         last = self.sessions.get(client)
         if last is not None and seq <= last[0]:
             return last[1] if seq == last[0] else None

@@ -146,7 +146,7 @@ class SimulatedNode:
         self.died(self)
 
     def _trapped(self, point: str) -> bool:
-        """Kill the process if it should die at this point. Return whether it did."""
+        """Kill the process if a fault has planned a crash at this point in the code. Return whether it was killed."""
         if self.trap is None or self.trap[0] != point:
             return False
         if self.trap[1] > 0:
@@ -159,7 +159,10 @@ class SimulatedNode:
     # ---------------------------------------------------------------- peers
 
     def admits(self, peer: SimulatedNode) -> bool:
-        """Return whether the peer may send requests, as real servers do: it is a member, or members vouch for it."""
+        """Return whether this node accepts requests from `peer`: it must be a member, or members must vouch for it.
+
+        Real servers apply the same rule.
+        """
         if self.core.is_member(peer.node_id) or self._vouching.counts(peer.node_id, peer.disk.store_id):
             return True
         self.world.coverage["stranger refused"] += 1
@@ -168,7 +171,10 @@ class SimulatedNode:
         return False
 
     def _ask_around(self) -> None:
-        """Ask the known nodes for the members: its own members and, as an operator would configure, the founders."""
+        """Ask other nodes whom they list as members, so that they can vouch for a peer that this node does not know.
+
+        The node asks the members that it knows, and the founding nodes, which an operator would have configured.
+        """
         answers = [
             peer.introduction()
             for peer in self.nodes.values()
@@ -180,14 +186,14 @@ class SimulatedNode:
         self._vouching.end(answers, self.disk.peers(), "", self.world.now)
 
     def introduction(self) -> Introduction:
-        """Return how the node introduces itself."""
+        """Return what the node tells its peers in a handshake: its cluster, its id, its store's id and its members."""
         members = {str(member.node_id): "" for member in self.core.configuration.members}
         return Introduction(CLUSTER, str(self.node_id), self.disk.store_id, members=members)
 
     def accepts(self, peer: SimulatedNode) -> bool:
-        """Return whether both nodes have the stores that they know each other by; otherwise messages are dropped.
+        """Return whether this node and `peer` may exchange messages: neither has lost its store since they met.
 
-        The first contact with a member decides, and is remembered durably, as after a transport's handshake.
+        A node saves the id of a member's store at the first contact, as it does after a real transport's handshake.
         """
         if self.knows(peer) and peer.knows(self):
             return True
@@ -195,7 +201,10 @@ class SimulatedNode:
         return False
 
     def knows(self, peer: SimulatedNode) -> bool:
-        """Return whether the peer has the store that this node remembers, if it remembers one."""
+        """Return False if a peer has another store than this node remembers for it, and True otherwise.
+
+        At the first contact with a member, remember the id of its store.
+        """
         known = self.disk.peers().get(peer.node_id)
         if known is not None:
             return known == peer.disk.store_id
@@ -350,7 +359,10 @@ class SimulatedNode:
         self.world.after(seconds + self.disk_delay, self._written, self.incarnation)
 
     def _written(self, incarnation: int) -> None:
-        """Finish a write, even of a suspended process. When a process died, `kill` has kept or lost them."""
+        """Complete the oldest write to the disk, even if the process is suspended.
+
+        Do nothing if the process has died since: `kill` has then decided which of its writes reached the disk.
+        """
         if incarnation != self.incarnation:
             return
         _, write = self._jobs[0]
@@ -426,7 +438,7 @@ class SimulatedNode:
         return self.is_up
 
     def _configure(self, configuration: Configuration) -> None:
-        """Note a committed configuration. Removed nodes may return with another store."""
+        """Note a committed membership, and forget the store ids of removed nodes, which may return with a new store."""
         self.configuration = configuration
         for peer in list(self.disk.peers()):
             if configuration.member(peer) is None:

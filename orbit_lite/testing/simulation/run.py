@@ -155,7 +155,10 @@ class Simulation(Driver):
     # ---------------------------------------------------------------- the end
 
     def _recover(self) -> None:
-        """End all faults, and check that a leader, a write, equal states and all votes follow in time."""
+        """End all faults, and check that the cluster recovers in time.
+
+        It must elect a leader, acknowledge a write, bring all replicas to equal states, and promote its learners.
+        """
         world, invariants = self.world, self.invariants
         self.faults.end()
         patience = self.config.recovery * self.raft.election_timeout_max

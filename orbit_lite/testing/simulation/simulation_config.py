@@ -41,7 +41,10 @@ KINDS = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SimulationConfig(Config):
-    """The defaults find each known way to break Raft within a few hundred seeds."""
+    """The settings of a simulated Raft run.
+
+    The defaults find each known way to break Raft within a few hundred seeds.
+    """
 
     steps: int = whole(2_000, 1, 1 << 62)
     """Events with an effect before all faults end and liveness is checked."""

@@ -53,7 +53,8 @@ def stop_call(
 ) -> list[Json]:
     """Return the arguments of the call that cancels or terminates a child run.
 
-    `came` is when the request to stop arrived; see `Stop`.
+    Args:
+        came: when the request to stop the parent run arrived, in Unix milliseconds; see `Stop`.
     """
     if not host.engine.has_receipts():
         came = 0
@@ -171,7 +172,7 @@ async def check_children(host: RunHost, queueing: Queueing, children: Sequence[C
 
 
 async def _report(host: RunHost, queueing: Queueing, child: ChildRun, run: RunRow | None) -> ChildReport:
-    """Return the report on a child whose start was delivered."""
+    """Return a `ChildReport` on a child run whose start was delivered. `run` is its row, or None if that is gone."""
     if run is None and child.is_claim:  # the call has ended just now
         return ChildReport()
     if run is None:

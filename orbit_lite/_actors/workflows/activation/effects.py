@@ -79,10 +79,11 @@ class Effect:
 
     @property
     def is_excused(self) -> bool:
-        """Whether the cluster is to blame for the function's failure, which then does not count as an attempt.
+        """Whether the cluster is to blame for the step function's failure, which then does not count as an attempt.
 
-        That is so after an outage, or after a failed request of a stray: a node without a lease fails its steps'
-        requests.
+        The cluster is to blame if the function has met a database outage. It is also to blame if the function has
+        outlived its actor's stay in this process and a request of the function has failed: a node without a lease
+        fails the requests of its steps.
         """
         return self.has_met_outage or (self.has_strayed and self.has_failed_request)
 
@@ -95,15 +96,18 @@ class Effect:
         return self.describe()._replace(has_met_outage=self.is_excused, has_read_key=self.has_read_key)
 
     def cancel(self) -> None:
-        """Cancel the function if it still runs after its execution has ended. Otherwise the execution cancels it."""
+        """Cancel the step's function if the function still runs although the run's execution has ended.
+
+        Do nothing while the execution lasts, because the execution then cancels the function itself.
+        """
         if self.is_detached and self.task is not None:
             self.task.cancel()
 
 
 class Presence(ActorCall):
-    """A pseudo-call that registers a run's work among the node's running calls.
+    """A pseudo-call that registers a workflow run's work among the node's running calls.
 
-    So a drain waits for the run's steps, and calls `stop` when it cuts them off.
+    A drain waits for all running calls, and thus for the run's steps. It calls `stop` when it cuts the steps off.
     """
 
     __slots__ = ("_stop",)
@@ -119,7 +123,10 @@ class Presence(ActorCall):
 
 
 class _KeptPresence(Presence):
-    """A `Presence` for step functions that outlive their activation. A lost lease does not cut it off."""
+    """A pseudo-call that makes a drain wait for the step functions that outlive their actor's activation.
+
+    Unlike a plain `Presence`, it is not cut off when the node loses its lease.
+    """
 
     __slots__ = ()
 
@@ -137,7 +144,7 @@ class WrittenEffects:
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, effect: Effect) -> None:
-        """Note that the actor's next commit has the outcome of an effect."""
+        """Remember the outcome of a step's function until the actor's next commit, which contains it, is durable."""
         self._effects.append((self._turns.activation.version + 1, effect))
         self._sweep_later()
 
@@ -163,7 +170,7 @@ class WrittenEffects:
             when_done(commits.last, forget)
 
     def close(self) -> list[Effect]:
-        """Return and forget the effects whose outcomes may not be durable yet. Call it as the activation ends."""
+        """Return and forget the step outcomes that may not be durable yet. Call this when the activation ends."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -232,14 +239,21 @@ class KeptEffects:
         return [(actor, run_id) for actor, kept in strays for run_id in kept.by_run]
 
     def has_lost_lease(self, actor: AddressableReference, run_id: str) -> bool:
-        """Return whether a lost lease explains that a run has lost its execution here."""
+        """Return whether a lost lease of this node may be the reason why a run's execution has ended.
+
+        That is assumed shortly after any lost lease, and whenever a kept step function of the run has outlived a lease.
+        """
         is_recent = asyncio.get_running_loop().time() - self._lease_lost_at < AFTERMATH
         return is_recent or any(effect.has_lost_lease for effect in self.of_run(actor, run_id).values())
 
     # ------------------------------------------------------------ keeping
 
     def keep(self, cell: Cell, effects: Sequence[Effect], *, has_store_failed: bool) -> bool:
-        """Keep effects for their runs' next executions. Return False, and keep nothing, if none could take them."""
+        """Keep step functions and their outcomes (effects) in memory, for the next executions of their runs.
+
+        Returns:
+            True if the effects are kept. False, with nothing kept, if no later execution could take them over.
+        """
         is_exclusive = cell.is_exclusive()
         if not is_exclusive:
             self._lease_lost_at = cell.loop.time()
@@ -310,7 +324,7 @@ class KeptEffects:
         return effects
 
     def cancel(self, actor: AddressableReference, effect: Effect) -> None:
-        """Cancel an effect, unless an execution has taken it meanwhile."""
+        """Cancel and forget a kept step function, unless an execution of its run has taken the function over."""
         effects = self.of_run(actor, effect.run_id)
         if effects.get(effect.key) is effect:
             effects.pop(effect.key).cancel()
@@ -318,7 +332,7 @@ class KeptEffects:
                 self.take(actor, effect.run_id)
 
     def drop(self, actor: AddressableReference, run_id: str) -> None:
-        """Cancel the effects of a run that does not go on."""
+        """Cancel and forget the kept step functions and outcomes of a workflow run that will not continue."""
         for effect in self.take(actor, run_id).values():
             effect.cancel()
 
@@ -328,5 +342,5 @@ class KeptEffects:
             self.drop(actor, run_id)
 
     def close(self) -> None:
-        """Keep no more effects. The end of the drain cuts off those that are left."""
+        """Make `keep` refuse further step functions. Those that are kept already are cut off when the drain ends."""
         self._is_closed = True

@@ -29,7 +29,10 @@ LateAnswer = asyncio.Future[RunView | None]
 
 
 class Engine:
-    """The shared state of an actor system's runs. A node replaces the first group of attributes before it starts."""
+    """The state that all workflow runs of one actor system share.
+
+    The attributes that `__init__` sets first, such as `telemetry`, are defaults. A node replaces them before it starts.
+    """
 
     def __init__(
         self,

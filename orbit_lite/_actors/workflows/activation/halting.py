@@ -27,9 +27,10 @@ def mark_cancelled(host: RunWriter, run: RunRow, how: str) -> None:
 
 
 def write_halt(host: RunWriter, run: RunRow) -> None:
-    """Save that an open run has paused or ended, and schedule what follows: expiry, failure flag, word to parents.
+    """Save that an open run has paused or ended, with the scheduled calls that follow from that.
 
-    The run must have its new status already. `Halting.announce` must follow.
+    Those calls delete the run when it expires, let listings find a failed or paused run (its failure flag), and notify
+    the run's parents. The run must have its new status already. Call `Halting.announce` afterwards.
     """
     run.due = 0
     run.look = 0

@@ -81,7 +81,7 @@ class RunHost(RunWriter):
 
     @property
     def program(self) -> str:
-        """The `program_digest` of the actor's class; empty if that has no workflow."""
+        """The digest of the code of the actor's class (see `program_digest`); empty if the class has no workflow."""
         return self.engine.declared.programs.get(self.cell.actor_type.name, "")
 
     @property
@@ -92,7 +92,8 @@ class RunHost(RunWriter):
     def arrival(self, call: ActorCall | None) -> int:
         """Return when a call has reached the actor, in Unix milliseconds.
 
-        The time is shifted so that it lies before the end of each step that the call has waited for, or is part of.
+        If the call has waited for a workflow step, or is made by one, the time is moved slightly back. The call then
+        counts as having arrived before that step ended.
         """
         if call is not None and call.waits_since:
             waited = max(0, int(1000 * (time.time() - call.waits_since)))
@@ -102,11 +103,11 @@ class RunHost(RunWriter):
     # ------------------------------------------------------------ turns and commits
 
     async def turn(self, work: Work, *, is_durable: bool = False, is_step: bool = False) -> Json:
-        """Do work in a turn of this activation, and return its result. Raises OrbitError, or Moved.
+        """Run `work` in a turn of this active actor, and return its result. Raises OrbitError, or Moved.
 
         Args:
             is_durable: also wait for the turn's commit.
-            is_step: run the work again if a transaction of it must yield.
+            is_step: run `work` again if one of its transactions must yield to another transaction.
         """
         cell = self.cell
         in_flight = cell.shared.in_flight
@@ -186,7 +187,10 @@ class RunHost(RunWriter):
             self.is_writing_without_turn = False
 
     async def saved(self) -> None:
-        """Wait until all commits up to now are durable, and go on in the last commit's callback. Raises OrbitError."""
+        """Wait until all of the actor's commits so far are durable. Raises OrbitError.
+
+        The waiting task resumes directly from the last commit's callback.
+        """
         commit = self.turns.commits.last
         if commit is None:
             self.turns.commits.check_alive()  # it may have failed already

@@ -32,9 +32,10 @@ _MAX_OFFER_PAUSE: Final = 60.0
 
 
 async def next_ancestor(records: Records, run: RunRow) -> RunRow | None:
-    """Read the row above a run: the queued call (claim) inside which it was started, or else its parent.
+    """Read the row of a run's nearest ancestor from the store. Return None if the run has no parent.
 
-    Return None if the run has no parent.
+    If the parent has started the run inside a call of a queued workflow, the nearest ancestor is that call's row (its
+    slot request). Otherwise it is the parent run.
     """
     if run.parent is None:
         return None
@@ -53,9 +54,9 @@ async def nearest_ticket(records: Records, run: RunRow | None, queue: str) -> Ti
 
 
 def lender_in(ticket: Ticket) -> str:
-    """Return the uid that a descendant of this ticket's run names as its lender, whose slot it may share.
+    """Return the uid of the run whose queue slot the descendants of this ticket's run may share (their lender).
 
-    That is the run's own uid, or the run's lender if the run has no slot.
+    That is the uid of the ticket's run, or the uid of that run's own lender if the run has no slot.
     """
     return ticket.uid or ticket.lender
 

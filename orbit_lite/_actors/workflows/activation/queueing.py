@@ -1,4 +1,4 @@
-"""A run's side of its queue: its tickets, and those of the claims that stand for its calls.
+"""A run's side of its queue: its own tickets, and the tickets of its calls of queued workflows.
 
 A run's row alone says whether the run holds a slot, and the queue reads the rows of its holders. So no way to end a run
 can leak a slot. Only a thread that outlives its step keeps the slot for longer; see `Reports.end`.
@@ -27,14 +27,14 @@ from orbit_lite.model._actor_text import actor_to_text
 
 #: Milliseconds that `REPORT_TIMEOUT` grows by for each report that is ahead.
 _TIMEOUT_PER_REPORT: Final = 10
-#: Claims that one turn drops.
+#: How many slot requests (rows of queued workflows' calls) one turn deletes.
 _MAX_DROPS_PER_TURN: Final = 1_000
 #: Milliseconds after which a wait in nested queues may be a deadlock.
 _SUSPECT_WAIT: Final = 60_000
 
 
 def _start_time(placement: Placement, now: int) -> int:
-    """Return when a new run may begin. Raises OrbitError."""
+    """Return when a new run may begin by its launch options `at` or `after`, in Unix ms. Raises OrbitError."""
     at: object = placement.get("at")
     if at is None:
         return first_time(now, seconds_of(placement.get("after", 0.0), "after"), None, "")
@@ -92,7 +92,7 @@ class Queueing:
         self.reports = Reports(host)
 
     def queue_name(self, run: RunRow) -> str | None:
-        """Return the name of the queue that a run's workflow has now."""
+        """Return the name of the queue that the deployed code declares for a run's workflow, or None if it has none."""
         queue = queue_of(workflow_of(self._host, run))
         return None if queue is None else queue.name
 
@@ -117,7 +117,11 @@ class Queueing:
         return True
 
     def delay(self, run: RunRow, placement: Placement) -> bool:
-        """Delay a new run until its start time, or return False if that has come. The caller saves the row."""
+        """Make a new run wait for the start time in its launch options. The caller must save the run's row.
+
+        Returns:
+            True if the run must wait. False, with nothing changed, if the start time has come already.
+        """
         host = self._host
         due = _start_time(placement, run.created)
         if due <= run.created:
@@ -176,10 +180,14 @@ class Queueing:
             ancestor = await next_ancestor(host.records, ancestor)
         return ""
 
-    # ------------------------------------------------------------ claims; see `execution.claims`
+    # ------------------------------------------------------------ slot requests; see `execution.claims`
 
     def grant_claim(self, claim: RunRow) -> None:
-        """Save that a claim (a run's call of a queued workflow) has its slot, and signal that to the run."""
+        """Save that a run's call of a queued workflow has got its queue slot, and signal that to the run.
+
+        Args:
+            claim: the slot request: the row that stands for the call in its queue.
+        """
         if claim.status is RunState.QUEUED:
             claim.advance(RunEvent.DEQUEUE)
         claim.advance(RunEvent.WAIT)
@@ -189,7 +197,7 @@ class Queueing:
         self._inbox.send(Signal(owner.signal, "null", run=owner.run))
 
     async def drop_claim(self, claim_id: str) -> None:
-        """Delete a claim, and free its slot or its place in line."""
+        """Delete a slot request (the row of a queued workflow's call), and free its slot or its place in the queue."""
         claim = await self._host.rows.run(claim_id)
         if claim is None:
             return
@@ -199,14 +207,24 @@ class Queueing:
             self.reports.add(claim.ticket)
 
     async def drop_claims(self, run: RunRow, kept: Container[str] = ()) -> bool:
-        """Drop a batch of a run's claims, except those with these ids. Return whether more are left."""
+        """Delete a batch of a run's slot requests: the rows of its calls of queued workflows.
+
+        Args:
+            kept: the ids of the slot requests to keep.
+
+        Returns:
+            Whether more are left to delete.
+        """
         unused = [claim_id async for claim_id in self._host.rows.claim_ids(run) if claim_id not in kept]
         for claim_id in unused[:_MAX_DROPS_PER_TURN]:
             await self.drop_claim(claim_id)
         return len(unused) > _MAX_DROPS_PER_TURN
 
     async def drop_claims_if_halted(self, run_id: str) -> None:
-        """Drop all claims of a paused or ended run, unless it has been resumed or retried meanwhile."""
+        """Free the queue slots that the calls of a paused or ended run hold or wait for.
+
+        Do nothing if the run has been resumed or retried meanwhile.
+        """
         run = await self._host.rows.run(run_id)
         if run is not None and run.status not in UNDER_WAY and await self.drop_claims(run):
             self._host.drop_claims_soon(run)

@@ -31,7 +31,7 @@ _MIN_FLAG_DELAY: Final = 60_000
 
 
 def workflow_of(host: RunHost, run: RunRow) -> Method | None:
-    """Return the workflow of a run or a claim, unless the actor's class has lost it."""
+    """Return the workflow method that a run or a slot request names, or None if the actor's class no longer has it."""
     return host.cell.actor_type.methods.get(run.method.removesuffix(CLAIM))
 
 
@@ -86,7 +86,7 @@ class Reports:
         self._open[ticket] = _Report()
 
     def is_unanswered(self, ticket: Ticket) -> bool:
-        """Return whether a report on a ticket is under way, and the ticket's run has not begun."""
+        """Return whether the queue has yet to answer a report of this ticket, and the ticket's run has not begun."""
         return ticket in self._open and not self._open[ticket].has_begun
 
     def note_begun(self, ticket: Ticket) -> None:
@@ -105,7 +105,10 @@ class Reports:
         return ends
 
     def end(self, ticket: Ticket) -> None:
-        """Free the slot of a ticket that its run no longer has, once its threads have ended or are given up."""
+        """Tell the queue to free the slot of a ticket that its run no longer uses.
+
+        If step functions still run in that slot, the queue is told only once they have ended or are given up.
+        """
         batcher = self._host.engine.batcher
         ends = self.threads_of(ticket)
         if not ends:
@@ -167,7 +170,7 @@ class Reports:
         return len(flags) < len(answers)
 
     async def _saved_runs(self, tickets: Mapping[Ticket, object]) -> dict[Ticket, RunRow | None]:
-        """Return the runs of tickets, once those rows are durable."""
+        """Return the row of each ticket's run, or None for a missing run. Wait until those rows are durable."""
         host = self._host
         runs = {ticket: host.rows.accepted_run(ticket.run) for ticket in tickets}
 

@@ -79,7 +79,10 @@ class OtherRunners(Protocol):
         """Return the text by which the others find this process; empty if it is not known yet."""
 
     async def ask_runner(self, address: str, question: Question) -> Report:
-        """Return a runner's answer; an empty Report if it is known to be gone. Raises OrbitError for silence."""
+        """Ask the process at `address` about a step that it has begun, and return its answer.
+
+        Return an empty Report if that process is known to be gone. Raises OrbitError if it does not answer.
+        """
 
     async def reach_peer(self, timeout: float) -> None:
         """Return once another member has answered, or at once if there is none. Raises OrbitError."""

@@ -55,7 +55,7 @@ class Slots:
         return self.wanted is None
 
     def leave_callees(self) -> None:
-        """Give up the slots of other actors."""
+        """Release the admission slots of the actors that the step has called, but not of the run's own actor."""
         while self._callees:
             self.locks.leave(self._callees.pop(), self)
 

@@ -25,7 +25,10 @@ class Suspects:
         self._timer: asyncio.TimerHandle | None = None
 
     def enter(self, suspect: object, on_turn: Callable[[], None]) -> None:
-        """Put a suspect in line, unless it is there, and call `on_turn` once it is first. `leave` must follow."""
+        """Add a run that may have crashed a node to the waiting line, and call `on_turn` once the run is first.
+
+        A run that is in line already keeps its place. Call `leave` afterwards.
+        """
         self._line[suspect] = on_turn
         if self._timer is None:
             self._begin_turn()

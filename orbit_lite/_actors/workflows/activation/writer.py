@@ -32,7 +32,7 @@ class RunWriter:
         self.rows = rows
 
     def record(self, call: LaterCall | str) -> None:
-        """Schedule any call, or cancel the call of this name."""
+        """Schedule `call`. If `call` is a string, cancel the scheduled call with that name instead."""
         self.activation.record(call)
 
     def unschedule(self, name: str) -> None:
@@ -51,7 +51,10 @@ class RunWriter:
             self.unschedule(run_call_name(run_id))
 
     def schedule_look(self, run_id: str, due: int) -> None:
-        """Schedule a run's wake-up for a time that the library has chosen. It moves if the clock is set back."""
+        """Schedule a run's wake-up for a time that the library has computed, rather than the workflow's code.
+
+        If the clock is set back, such a wake-up is moved to an earlier time.
+        """
         self.record(self.wake(run_id, due, is_computed=True))
 
     def wake(self, run_id: str, due: int, *, is_computed: bool = False) -> LaterCall:
@@ -64,5 +67,5 @@ class RunWriter:
         self.schedule(run_call_name(run_id), due, "expire", run_id)
 
     def drop_claims_soon(self, run: RunRow) -> None:
-        """Schedule a call that frees the queue slots (claims) of a run's calls, if the run is then still halted."""
+        """Schedule a call that frees the queue slots of a run's calls, if the run is then still paused or ended."""
         self.schedule(f"claims of {run.uid}", self.now(), "claims", run.id)

@@ -122,7 +122,7 @@ class ColdCalls:
         return view
 
     def cut_off(self) -> None:
-        """End the calls if the node has lost its lease, so that their callers ask another node in time."""
+        """If the node has lost its lease, fail the open calls, so that their callers try another node in time."""
         if self._shared.ownership.permit() is None:
             for call in list(self._calls):
                 call.cut(f"the cluster has no word from node {self._shared.node_id}", LeaseExpired)
@@ -142,7 +142,7 @@ class ColdCalls:
         return run.view() if run.status in ENDED and await self._is_confirmed(actor, record) else None
 
     async def _is_confirmed(self, actor: AddressableReference, record: Life) -> bool:
-        """Return whether a record is the latest one, and durable. Raises OrbitError."""
+        """Ask the store whether an actor's record is still its latest version, and durable. Raises OrbitError."""
         if self._shared.database is not None:  # it may show a commit that its standby lacks; only a write waits for it
             await self._records.commit(ChangeSet((Change(actor, record.epoch, record.version, record.version),)))
             return True
@@ -153,7 +153,7 @@ class ColdCalls:
     # ------------------------------------------------------------ launches
 
     def _long_queue(self, workflow: Method) -> str | None:
-        """Return the name of a workflow's queue, if a run is expected to wait there for long."""
+        """Return the name of a workflow's queue if a run is expected to wait there for long; otherwise None."""
         queue = queue_of(workflow)
         return queue.name if queue is not None and queue.name in self._engine.batcher.long_queues else None
 
@@ -171,7 +171,10 @@ class ColdCalls:
             ended.set_result(None)
 
     async def _prepare(self, call: ActorCall, actor_type: ActorDefinition, workflow: Method) -> _Launch | None:
-        """Return a launch that is ready to be saved, unless it needs an activation."""
+        """Build the rows of a launch that can be saved without activating the actor.
+
+        Return None if the launch needs an activation.
+        """
         queue = self._long_queue(workflow)
         states = cast(StateType, actor_type.state)
         if queue is None or states.default is None or not states.is_init_constant or self._has_indexes(actor_type):
@@ -300,7 +303,7 @@ class _Launch:
 
 
 def arguments_of(call: ActorCall) -> Sequence[Json]:
-    """Return the arguments of a call that has not had its turn. Raises OrbitError."""
+    """Return a call's arguments as JSON values, before the call has had its actor's turn. Raises OrbitError."""
     return call.arguments if isinstance(call.arguments, tuple) else parse_arguments(call.arguments)
 
 

@@ -13,7 +13,10 @@ from orbit_lite.model._actor_text import actor_to_text
 
 
 class Dequeuing:
-    """Begins the queued runs and claims of one active actor. Each method runs in a turn, and may raise OrbitError."""
+    """Begins one active actor's queued runs, and the calls of queued workflows that its runs make.
+
+    Each method runs in a turn, and may raise OrbitError.
+    """
 
     def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:
         self._host = host
@@ -75,7 +78,7 @@ class Dequeuing:
         return ticket.is_for(self._queueing.queue_name(run), actor_to_text(self._host.reference))
 
     async def _is_orphan(self, claim: RunRow) -> bool:
-        """Return whether a row is a claim whose run has paused or ended."""
+        """Return whether a row is the slot request of a queued workflow's call whose run is paused, ended or gone."""
         if not claim.is_claim or claim.parent is None:
             return False
         run = await self._host.rows.run(claim.parent.run)

@@ -115,7 +115,7 @@ class Workflows:
         return runs is not None and any(execution.has_attempts for execution in runs.executions.by_run.values())
 
     def is_awaited(self, cell: Cell) -> bool:
-        """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
+        """Return whether a caller waits for one of an actor's runs, or one of those runs is still in memory."""
         runs = runs_in(cell)
         return runs is not None and bool(runs.services.waiters.by_run or runs.executions.by_run)
 
@@ -236,7 +236,10 @@ class Workflows:
                 answer.cancel()
 
     async def serve_without_host(self, call: ActorCall) -> RunView | None:
-        """Serve a call for which no host was found. Return None if it needs a host. Raises OrbitError."""
+        """Serve a call about a run whose actor type no node hosts, and return the run's view. Raises OrbitError.
+
+        Return None if the call cannot be served without the type's code.
+        """
         message = self._unhosted.message_in(call)
         if message is None:
             return None
@@ -251,9 +254,10 @@ class Workflows:
             call.stage = stage
 
     async def _view_without_claim(self, cell: Cell, call: ActorCall, database: Database) -> RunView | None:
-        """Answer "status" or "wait" from the saved row, if another cluster's node may run the actor.
+        """Answer "status" or "wait" from the run's saved row, without taking the actor over.
 
-        Return None if the call should take an ordinary turn. See `strangers`.
+        This applies if a node of another cluster on the same database may be running the actor; see `strangers`.
+        Return None if the call should take an ordinary turn instead.
         """
         if cell.durable is not None and not database.has_strangers:
             return None
@@ -288,7 +292,11 @@ class Workflows:
         return await _while_running(call, saved_view(cell, method, request, may_wait))
 
     async def _late_answer(self, cell: Cell, call: ActorCall, answer: LateAnswer, *, is_wait: bool) -> RunView | None:
-        """Wait after a call's turn, for at most half of its time. Return None if its caller must ask again."""
+        """Wait for the answer to a call whose turn has ended, for at most half of the call's remaining time.
+
+        Returns:
+            The run's view, or None if the caller must ask again.
+        """
         seconds = min((call.deadline - cell.loop.time()) / 2, _MAX_WAIT if is_wait else _SHORT_WAIT)
         timer = cell.loop.call_later(max(seconds, 0.01), give_answer, answer, context=Context())
         try:
@@ -400,7 +408,7 @@ async def _before_turn(cell: Cell, wait: Awaitable[None]) -> None:
 
 
 async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
-    """Await work for a call that holds no turn, until the call is cut off or expires."""
+    """Await `work` for a call outside its actor's turn. If the call is cut off or expires first, raise that error."""
     call.enter(RUNNING)
     try:
         return await work

@@ -52,7 +52,7 @@ class LazyWorkflows:
         return self.loaded is not None and self.loaded.is_working(cell)
 
     def is_awaited(self, cell: Cell) -> bool:
-        """Return whether a caller waits for a run of an actor, or a long run waits in memory."""
+        """Return whether a caller waits for one of an actor's runs, or one of those runs is still in memory."""
         return self.loaded is not None and self.loaded.is_awaited(cell)
 
     def drain(self) -> None:

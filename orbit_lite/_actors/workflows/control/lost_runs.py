@@ -129,9 +129,10 @@ class OwnRecoveries:
 
 
 async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]]) -> None:
-    """Fire the dormant recoveries of all shards that `living` does not list. Raises OrbitError.
+    """Restart the runs of the shards that are gone, by making their dormant recovery calls due. Raises OrbitError.
 
-    The living shards check their own recoveries.
+    Args:
+        living: returns the shards that still run. They are skipped, since each checks its own recoveries.
     """
     due = RUNNING_RUN_DUES.start
     kept: set[int] | None = None
@@ -149,13 +150,16 @@ async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]
 
 
 async def _page(records: Records, time: int, after: int) -> dict[int, LaterCall]:
-    """Return a page of the scheduled calls at `time` whose numbers are above `after`, by their numbers."""
+    """Return a page of the scheduled calls that are due at `time` and numbered above `after`, as a dict by number."""
     calls = await records._calls_after((time, after), _PAGE)  # noqa: SLF001
     return {number: call for at, number, call in calls if at == time}
 
 
 async def _fire(records: Records, due: int, numbers: Sequence[int]) -> None:
-    """Make dormant recoveries due now, and wait until most are delivered, so that other calls queue behind few."""
+    """Make the dormant recovery calls with these numbers due now, and wait until most of them are delivered.
+
+    The wait keeps the backlog short, so that other scheduled calls are not delayed for long.
+    """
     if not numbers:
         return
     now = records.now()

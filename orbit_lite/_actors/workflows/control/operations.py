@@ -140,7 +140,10 @@ class Operations:
         return self._spreading.spread(call, stop, view)
 
     def _answer_stop(self, call: ActorCall, run: RunRow, action: Action, *, is_own_call: bool) -> RunView:
-        """Return the answer to a stop. The run's descendants hear of the stop only once it is saved."""
+        """Return the run's view in answer to a cancellation or termination (a stop).
+
+        Also arrange for the stop to reach the descendant runs, which happens only after the stop is saved.
+        """
         host = self._host
         if call.transaction is not None or scope_of(host.engine.system) is not None:
             host.unschedule(stopped_name(action, run.id))
@@ -154,7 +157,7 @@ class Operations:
             self._services.waiters.add(call, run.id)
 
     async def _status(self, run: RunRow) -> RunView:
-        """Return the view of a run, with a problem that is up to date."""
+        """Return the view of a run, with an up-to-date message (`problem`) on what the run waits for."""
         services = self._services
         if run.status is RunState.QUEUED:
             return {**run.view(), "problem": await services.queueing.problem(run)}
@@ -170,7 +173,7 @@ class Operations:
 
     @contextmanager
     def _for_caller(self, method: str) -> Iterator[None]:
-        """Give the caller an error about its request with its own status, instead of as a failure of the method."""
+        """Report an OrbitError in the block as a refused request, with its own status, and not as a failed method."""
         try:
             yield
         except OrbitError as error:
@@ -271,7 +274,7 @@ class Operations:
             self._executions.wake(run_id, origin=Origin.LOST if is_lost else Origin.WOKEN)
 
     async def _call_once(self, outer: ActorCall, once: messages.CallOnce) -> Json:
-        """Run a method under an idempotency key, inside the turn of the call that has brought it."""
+        """Run a method at most once for an idempotency key, in the turn of `outer`, the call that wraps the request."""
         cell = self._host.cell
         with self._for_caller(once.method):
             method = cell.actor_type.method(once.method)

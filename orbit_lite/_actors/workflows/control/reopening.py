@@ -151,9 +151,9 @@ def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple
 
 
 def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
-    """Return the copy to keep of a row that was written after the failure, or None to delete the row.
+    """Return what a retry keeps of a step row that was written after the run's failure, or None to delete the row.
 
-    Steps and received signals are kept as spares, which the retried code gets if it asks for them again.
+    The rows of steps and of received signals are kept as *spares*: the retried code gets them if it asks again.
     """
     if not row.is_work and not row.result:
         return None
@@ -177,7 +177,11 @@ def reopen(row: StepRow, now: int, retry: Retry) -> StepRow:
 
 
 def _numbers_to_reopen(run: RunRow, rows: Sequence[StepRow], point: int) -> set[int]:
-    """Return the numbers of the rows that have caused the failure at a point, or that the failure has cut short."""
+    """Return the numbers of the step rows that a retry runs again: those that caused the failure or were cut short.
+
+    Args:
+        point: the position in the run at which the failure began.
+    """
     positions = (_asked_at(row) for row in rows if row.kind is not StepKind.CANCEL)
     last_asked = max((position for position in positions if position < point), default=0)
     return {
@@ -210,7 +214,10 @@ def _has_failed(row: StepRow) -> bool:
 
 
 def _asked_at(row: StepRow) -> int:
-    """Return the position at which the code has asked for a row; for a row of release 0.2.0, the latest possible."""
+    """Return the position in the run at which the workflow's code has requested the step in `row`.
+
+    Release 0.2.0 did not save the position. For its rows, return the latest possible position, or 0 without an outcome.
+    """
     if row.branch:
         return row.after
     return row.number if row.is_outcome else 0

@@ -34,7 +34,10 @@ class Retrying:
         self._executions = executions
 
     async def retry(self, run: RunRow, retry: Retry) -> None:
-        """Open a failed run again, or a child that its parent's failure has cancelled. In a turn. Raises OrbitError."""
+        """Reopen a failed run, or a child run that its parent's failure has cancelled.
+
+        Call this in a turn of the run's actor. Raises OrbitError.
+        """
         host = self._host
         if run.due <= host.now() + EXPIRY_MARGIN:
             raise RunNotFound(f"run {quote(run.id)!r} has expired")

@@ -163,7 +163,7 @@ class Scheduler:
         return any(QUEUE_TYPE in member.node.capabilities.addressable_types for member in self._members())
 
     def _is_declared(self, version: str) -> bool:
-        """Return whether a member that can be reached has a version of a schedule in its code."""
+        """Return whether the code of any reachable member of the cluster declares this version of a schedule."""
         for member in self._members():
             tags = member.node.capabilities.tags
             if member.reachable and any(name.startswith(TAG) and version in tags[name] for name in tags):
@@ -193,7 +193,11 @@ class Scheduler:
                 await asyncio.sleep(_BACKOFF.after(min(failures, _FAILURES_BETWEEN_WARNINGS), random.random()))
 
     async def _advance(self, schedule: Schedule, saved: ScheduleState) -> ScheduleState:
-        """Wait until the schedule is due or needs another change, and propose that. Return the state then in force."""
+        """Wait until a schedule is due or its saved state is outdated, and propose the next state to its actor.
+
+        Returns:
+            The state that is saved afterwards.
+        """
         is_in_force = saved.version == schedule.version
         due = saved.due
         if not is_in_force:  # a missed time of the old rule may be no time of this one
@@ -249,7 +253,10 @@ class Scheduler:
     # ------------------------------------------------------------ schedules that have left the code
 
     async def _cancel_removed(self) -> None:
-        """Cancel the flags of schedules that no member declares, if this node has their class or fired them last."""
+        """Cancel the schedule flags (dormant calls) of the schedules that no member of the cluster declares any more.
+
+        This node cancels a flag only if it hosts the schedule's class, or was the last node to fire the schedule.
+        """
         began = self._now()
         while True:
             uptime = (self._now() - began) / 1000

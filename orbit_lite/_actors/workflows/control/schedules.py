@@ -83,7 +83,11 @@ async def _unused_id(host: RunHost, run_id: str) -> str:
 
 
 async def _start_unless_open(host: RunHost, starter: Starter, method: str, run: DueRun, last_id: str) -> str:
-    """Start a scheduled run, unless the previous run was still open when it was due. Return the newest id."""
+    """Start a schedule's run, unless its previous run had not ended when the new run was due.
+
+    Returns:
+        The id of the new run, or `last_id` if the new run was skipped.
+    """
     last = await host.rows.run(last_id) if last_id else None
     if last is not None and (last.status not in ENDED or run.due < last.ended <= host.now() + SLACK_MS):
         _log.warning("the run %s is skipped, since %s was still open", run.id, last_id)

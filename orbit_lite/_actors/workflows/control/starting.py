@@ -95,7 +95,10 @@ def add_new_run(host: RunWriter, run: RunRow) -> None:
 
 
 async def _trace_of(records: Records, parent: Parent | None) -> str:
-    """Return the trace of a run's parent. The call that starts a child has no place for it."""
+    """Read the tracing context of a run's parent from the store, since the call that starts a child cannot carry it.
+
+    Return "" if there is no parent or no trace.
+    """
     if parent is None:
         return ""
     actor = actor_from_text(parent.actor)
@@ -122,11 +125,13 @@ class Starter:
         key: str = "",
         placement: Placement | None = None,
     ) -> RunRow:
-        """Return the run of an id or a key, and create it if there is none. In a turn. Raises OrbitError.
+        """Create a run and return it, or return the existing run with this id or idempotency key.
+
+        Call this in a turn of the actor. Raises OrbitError.
 
         Args:
             run_id: None for a new id.
-            key: the id of the call that starts the run. It counts only if it is a `keyed_id`.
+            key: the id of the call that starts the run. It serves as the idempotency key only if it is a `keyed_id`.
         """
         host = self._host
         superseded = None

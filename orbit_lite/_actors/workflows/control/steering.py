@@ -113,7 +113,7 @@ class Steering:
         self._services.halting.announce(run, is_durable=False)
 
     async def _add_cancelled_child(self, run_id: str, child: StoppedChild) -> RunRow:
-        """Save a child as cancelled, because its start may still be on its way."""
+        """Save a child run that does not exist yet as cancelled, so that a late start does not run it."""
         host = self._host
         now = host.now()
         run = RunRow(run_id, child.method, run_id[-16:], "", created=now, began=now, parent=child.parent)
@@ -166,7 +166,11 @@ class Steering:
         self._executions.wake(run.id, signal=signal)
 
     async def _lift_pause(self, run: RunRow) -> None:
-        """Apply what an operator's `resume` accepts: assumed upgrades, changed step data, and blocked steps."""
+        """Remove the reasons for a run's pause, because an operator has resumed the run.
+
+        Saved values of an unknown version are taken to need no upgrade, and changed step data are accepted. A step
+        that has paused the run is tried again, or keeps its `step_key()` despite its changed arguments.
+        """
         host = self._host
         if problem_of_paused(run) is Problem.UNKNOWN_UPGRADE:
             run.assumed = BLANK
@@ -224,9 +228,10 @@ class Steering:
 
 
 def _add_parent(run: RunRow, child_id: str, parent: Parent) -> None:
-    """Register a parent to be told of a run's end.
+    """Register a parent run that must be told when `run` ends.
 
-    If an idempotency key has led to an existing run, its id differs from `child_id`, and the parent becomes a follower.
+    If an idempotency key has led the parent to an existing run, that run's id differs from `child_id`. The run then
+    keeps its own parent, and lists the new parent in `followers`.
     """
     if run.id == child_id:
         run.parent = parent

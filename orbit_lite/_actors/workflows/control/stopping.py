@@ -78,7 +78,11 @@ class Spreading:
         self._host.deactivate_if_unused()
 
     async def _reach_all(self, stop: Stop) -> bool:
-        """Interrupt the steps and stop the children that a saved stop affects. Return False if callers must retry."""
+        """Interrupt the steps and stop the child runs that a saved cancellation or termination affects.
+
+        Returns:
+            True once that is done; False if the callers must repeat their request.
+        """
         host = self._host
         for pause in _PAUSES:
             execution = self._executions.by_run.get(stop.run_id)
@@ -113,7 +117,11 @@ class Spreading:
         return not any(await asyncio.gather(*workers, return_exceptions=True))
 
     async def _stop_each(self, run: RunRow, children: list[ChildRun], action: Action, came: int) -> None:
-        """Take children from a list that other workers share, and wait until each has stopped its own children."""
+        """Stop child runs one by one, and wait each time until the stop has reached the child's descendants.
+
+        Args:
+            children: the children left to stop. Several tasks take children from this list concurrently.
+        """
         host = self._host
         while children:
             child = children.pop()
@@ -125,7 +133,7 @@ class Spreading:
                         break
 
     def _cancel_row(self, rows: list[StepRow], came: int) -> StepRow:
-        """Return the row that a run's cancellation would get now."""
+        """Build, without saving it, the step row that would record the run's cancellation after `rows`."""
         row = StepRow(StepKind.CANCEL, "cancel", 1, rows[-1].number + 1, at=self._host.now(), came=came)
         row.by_structure = self._host.engine.is_upgraded()
         return row

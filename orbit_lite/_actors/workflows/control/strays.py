@@ -45,7 +45,7 @@ class Strays:
     # ------------------------------------------------------------ for their homes
 
     def is_at_home(self, actor: AddressableReference) -> bool:
-        """Return whether an actor may run on this node, so that no other member can ask for its steps."""
+        """Return whether an actor is placed on this node. No other member then asks about the actor's steps."""
         return self._shared.ownership.epoch_of(actor) is not None
 
     async def report(self, question: Question) -> Report:
@@ -102,7 +102,10 @@ class Strays:
 
     @property
     def are_awaited(self) -> bool:
-        """Whether a drain should wait, because a stray step still runs or has an outcome that the cluster can save."""
+        """Whether a drain should wait for the steps whose actors have left this process.
+
+        It should while such a step still runs, or has an outcome and the node still has its lease.
+        """
         has_lease = self._shared.ownership.permit() is not None
         return any(has_lease or effect.task is not None for _, effect in self._all())
 

@@ -66,7 +66,10 @@ class UnhostedRuns:
         return None
 
     async def serve(self, call: ActorCall, message: messages.Message) -> RunView | None:
-        """Return the answer to a call, or None if it needs the type's code. Raises OrbitError."""
+        """Serve a call about a run, and return the run's view, or None if the call needs the code of the actor's class.
+
+        Raises OrbitError.
+        """
         async with self._locks.setdefault(call.reference, asyncio.Lock()):
             for _ in range(_RETRIES):
                 with suppress(CommitRefused):
@@ -152,7 +155,10 @@ class _Edit(RunWriter):
         return True
 
     async def _drop_claims(self, run: RunRow) -> None:
-        """Delete the claims of a run. Their queues notice that when they check their holders."""
+        """Delete a run's slot requests: the rows of its calls of queued workflows.
+
+        Their queues notice the deletion at the next check of their slot holders.
+        """
         claim_ids = [claim_id async for claim_id in self.rows.claim_ids(run)]
         for claim_id in claim_ids[:PAGE_ITEMS]:
             self.rows.write(RUNS, {claim_id.encode(): None})

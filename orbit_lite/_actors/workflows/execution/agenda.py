@@ -70,7 +70,10 @@ class Agenda:
         return next(iter(self.waits.get(signal, ())), None)
 
     def next_time(self) -> int:
-        """Return when the next step or timer is due, or NEVER or AT_ONCE. It also drops ended requests at the front."""
+        """Return when the next step or timer is due: a time, AT_ONCE, or NEVER if there is none.
+
+        On the way, requests that have ended are removed from the tops of the heaps.
+        """
         earliest = NEVER
         for heap in (self.steps, self.timers):
             while heap and heap[0][2].on_end is None:
@@ -80,9 +83,10 @@ class Agenda:
         return earliest
 
     def hasten_retries(self, now: int) -> bool:
-        """Make those steps due at once whose retry was scheduled before the clock was set back.
+        """Make each step due at once whose retry was scheduled before the clock was set back.
 
-        Only if the first step is such a step are the others examined. Return whether it was.
+        Returns:
+            Whether the step that is due first was such a step. If it was not, no other step is examined or changed.
         """
         if not self.steps or not _was_put_off_after(self.steps[0], now):
             return False

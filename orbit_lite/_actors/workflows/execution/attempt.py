@@ -161,7 +161,7 @@ class StepAttempt(ABC):
                 current_step.set(None)  # the time limit refers to this task, so its context would close a cycle
 
     def _enter(self) -> None:
-        """Set the context variables of the step's function."""
+        """Set the context variables with which the step's function runs, such as the current call."""
         host = self._host
         request = self.request
         run = self._ledger.run
@@ -191,7 +191,7 @@ class StepAttempt(ABC):
         current_step.set(self._jobs)
 
     def report(self) -> None:
-        """Tell the ledger how the attempt has ended, after `run`."""
+        """Pass the row that this attempt has saved, if any, to the run's `Progress`. Call this after `run`."""
         self._progress.settle(self.request, self._row)
 
     # ------------------------------------------------------------ what the kinds decide
@@ -216,11 +216,11 @@ class StepAttempt(ABC):
         return self._step.retries
 
     async def _made_calls(self) -> list[MadeCall] | None:
-        """Return the calls that later attempts must not repeat; None if they are too large to save."""
+        """Return the step's actor calls that later attempts must not repeat, or None if they are too large to save."""
         return [] if self.request.row is None else self.request.row.calls
 
     def _leave_callees(self) -> None:  # noqa: B027  # only steps with actors have slots
-        """Give up the slots of other actors, while the step waits for its own run."""
+        """Release the admission slots of the other actors that the step has called, while it waits for its own run."""
 
     # ------------------------------------------------------------ before the function
 
@@ -249,14 +249,20 @@ class StepAttempt(ABC):
         return self._progress.is_pending(self.request)
 
     async def _wait_for_children(self) -> bool:
-        """Wait until the run's earlier children can get signals. Return whether the step may begin."""
+        """Wait until the child runs requested before this step have started, so that its signals can reach them.
+
+        Return whether the step may still begin.
+        """
         self._waits_for_child = True
         await self._progress.starts.wait(self._start_order, self._step.callee, self._is_wanted)
         self._waits_for_child = False
         return self._is_wanted()
 
     async def _wait_for_late_threads(self) -> bool:
-        """Keep the cleanup of a cancelled run from overtaking its steps' threads. Return whether the step may begin."""
+        """Delay a cancelled run's cleanup step until the threads of the run's earlier steps have ended.
+
+        Return whether the step may still begin.
+        """
         late = await self._progress.late_threads()
         if not late:
             return True
@@ -368,7 +374,11 @@ class StepAttempt(ABC):
             await self._let_run_look()
 
     async def _write_failure(self, error: BaseException, _: ActorCall) -> bool:
-        """Write the failure or the next retry, in a turn. Return False if the run must first take an earlier event."""
+        """Write the step's row as failed, or as due for another attempt. This runs in a turn of the run's actor.
+
+        Returns:
+            False if the run must first handle an event that arrived before the failure; otherwise True.
+        """
         request = self.request
         now = self._host.now()
         calls = await self._made_calls()

@@ -84,7 +84,7 @@ class ChildWatch:
         for request, report in zip(requests, reports, strict=True):
             child = ledger.child_of(request)
             holder = slot_holder(request, run)
-            if child.key or holder is not run:  # somebody else may have started the child, or the claim may be newer
+            if child.key or holder is not run:  # another caller may have started it, or the slot request be newer
                 await lend(host, holder, child.reference, child.id, child.key)
             is_restarted = report.is_gone and may_restart
             if report.end is not None:

@@ -1,11 +1,12 @@
 """Gets and frees a slot for each `await self.other_workflow()` whose workflow has a queue; see `replay.queued_calls`.
 
-A claim is a `RunRow` without code, which stands for one call in its queue. So the queue, its audit and its repairs
-treat it as any run. It is "queued" until it has a slot, then "waiting", and is deleted when the call ends or its run
-pauses or ends. Its `parent` is that run, which gets a signal for the slot. Callers see no claims.
+A *slot request*, named `claim` in the code, is a `RunRow` without code that stands for one such call in its
+queue. So the queue, its audit and its repairs treat it as any run. It is "queued" until it has a slot, then "waiting",
+and is deleted when the call ends or its run pauses or ends. Its `parent` is that run, which gets a signal for the slot.
+Callers never see slot requests.
 
-After a resume, a retry or a restore, a replay may stand inside a call that has no slot. The call then gets a new claim,
-and its steps wait for that.
+After a resume, a retry or a restore, a replay may stand inside a call that has no slot. The call then gets a new slot
+request, and its steps wait for the slot.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ from orbit_lite.model._actor_text import actor_to_text
 
 
 class Claims:
-    """Gets and frees the queue slots for a run's calls of queued workflows, with one claim row for each open call."""
+    """Gets and frees the queue slots for a run's calls of queued workflows.
+
+    Each open call has a *slot request*: a row that stands for the call in its queue.
+    """
 
     def __init__(self, queueing: Queueing, ledger: Ledger, agenda: Agenda) -> None:
         self._queueing = queueing
@@ -40,7 +44,7 @@ class Claims:
 
     @property
     def needs_update(self) -> bool:
-        """Whether `update` must run before a step begins."""
+        """Whether the rows of the run's calls of queued workflows may be outdated, so `update` must precede a step."""
         return bool(self._changed) or self._may_have_leftovers
 
     def hear(self, signal: str) -> None:
@@ -59,17 +63,20 @@ class Claims:
         return True
 
     def first_queued(self, count: int) -> list[ChildRun]:
-        """Return the oldest claims without a slot. For `status` and for lending, they count as children."""
+        """Return the run's oldest `count` calls of queued workflows that still wait for a slot.
+
+        They are returned as `ChildRun`s, because `status` and the lending of slots treat such calls as child runs.
+        """
         actor = actor_to_text(self._host.reference)
         claims = (call.queued_call.claim for call in islice(self._queued.values(), count))
         return [ChildRun(actor, claim.method, claim.id, signal="", key="") for claim in claims if claim is not None]
 
     async def update(self) -> None:
-        """Create and delete claims for a batch of the calls that have changed. Raises OrbitError.
+        """Create and delete the slot requests (queue rows) for a batch of the run's calls that have begun or ended.
 
-        The outcomes of all steps must be written first.
+        The outcomes of all steps must be written first. Raises OrbitError.
         """
-        await self._host.saved()  # the lender of a new claim is read from the store
+        await self._host.saved()  # the lender of a new slot request is read from the store
         await self._host.turn(self._update)
 
     async def _update(self, _: ActorCall) -> None:
@@ -91,7 +98,7 @@ class Claims:
 
     async def _claim(self, call: Request) -> None:
         claim = await self._host.rows.run(self._ledger.claim_id(call))
-        if claim is None or claim.status not in (RunState.QUEUED, RunState.WAITING):  # release 0.3.0 pauses a claim
+        if claim is None or claim.status not in (RunState.QUEUED, RunState.WAITING):  # release 0.3.0 pauses this row
             claim = self._new_claim(call)
             if await self._queueing.enter(claim):
                 self._host.rows.save(claim)

@@ -156,9 +156,9 @@ class Driver:
         return False
 
     async def _hold_new_children(self) -> bool:
-        """Delay a cancelled run's new children until its abandoned step functions have ended.
+        """Delay a cancelled run's new child runs until the functions of its abandoned steps have ended.
 
-        Steps that clean up wait in the same way. Return whether there was a wait.
+        The run's cleanup steps are delayed in the same way. Return whether this method had to wait.
         """
         late = await self.progress.late_threads() if any(map(_is_new_child, self._ledger.unsaved)) else {}
         if late:
@@ -179,7 +179,10 @@ class Driver:
                 self._begin_attempt(step)
 
     def _adopt_effects(self) -> None:
-        """Take over the step functions and outcomes that the last execution has left; cancel any not awaited."""
+        """Take over the step functions and outcomes that the run's previous execution has left in this process.
+
+        Cancel the functions for which the workflow's code no longer waits.
+        """
         effects = self._host.engine.effects.take(self._host.reference, self._run.id)
         if not effects:
             return
@@ -246,7 +249,10 @@ class Driver:
             self._agenda.add(step)
 
     async def end_attempts(self) -> None:
-        """Give up all requests, because the code has stopped. Wait for the steps that may still take effect."""
+        """Cancel all pending steps and waits, because the workflow's code has stopped.
+
+        Then wait for the steps that may still take effect.
+        """
         ledger = self._ledger
         replay = ledger.replay
         if not replay.mismatch:

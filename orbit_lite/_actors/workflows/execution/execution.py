@@ -148,7 +148,7 @@ class Execution:
 
     @property
     def has_seen_cancel(self) -> bool:
-        """Whether the code has received any cancellation of the run, and the requests it has dropped are saved."""
+        """Whether no cancellation of the run is still unread, and the rows of the requests it has ended are saved."""
         if CANCEL in self.notifications.unread:
             return False
         return self._driver is None or not self._driver.progress.ledger.unsaved
@@ -287,9 +287,9 @@ class Execution:
         return had_outage(database, AFTERMATH)
 
     async def _exchange_receipts(self, run: RunRow, rows: Sequence[StepRow]) -> bool:
-        """Replace a batch of receipts from earlier executions by the step rows that they carry.
+        """Write the step rows that earlier executions have left in scheduled calls (receipts), and cancel those calls.
 
-        Return False if there are no receipts.
+        One call of this method handles one batch. Return whether there were any receipts.
         """
         outcomes = await self._services.receipts.left_by(run)
         if not outcomes:

@@ -105,7 +105,10 @@ class _ClusterAttempt(StepAttempt):
                 self._slots.leave()
 
     async def _admit(self) -> bool:
-        """Wait for the next slot, and return whether the step may begin. Raises OverloadedError."""
+        """Wait until the next actor that the step needs admits the step. Return whether the step may still begin.
+
+        Raises OverloadedError.
+        """
         self._waits_for_slot_of = self._slots.wanted or self._slots.own
         waiting_steps = self._host.engine.waiting_steps
         actor_type = self._host.reference.addressable_type
@@ -197,7 +200,10 @@ class _InTurn(_ClusterAttempt):
         return False
 
     def _identify(self, call: ActorCall) -> None:
-        """Give the step's own calls the ids that they had before a crash, as a retried method does."""
+        """Give the turn's call the step's stable id, so that the step's own calls get the same ids after a crash.
+
+        A retried method gets stable ids in the same way.
+        """
         call.id = self._call.identify()
         call.attempt = self._call.attempt
 

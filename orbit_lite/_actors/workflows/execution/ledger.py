@@ -93,7 +93,10 @@ class Ledger:
         return key_for(self.name_of(request))
 
     def _child_id(self, request: Request) -> str:
-        """Return the run id of a request's child. A saved id wins, because renaming a job also renames its steps."""
+        """Return the id of the child run that a request starts: the id in the request's row, or else a computed id.
+
+        The computed id depends on the step's name, which changes when a job is renamed.
+        """
         if request.row is not None and request.row.child is not None:
             return request.row.child.id
         return child_id(self.run, request.name, request.count)
@@ -106,7 +109,7 @@ class Ledger:
         return self.name_of(request), request.digest, row.attempts, row.spent
 
     def signal_of(self, request: Request) -> str:
-        """Return the name of the signal that ends a wait, a child or the wait for a slot."""
+        """Return the name of the signal that completes a request: a wait, a child run, or a wait for a queue slot."""
         if request.kind is StepKind.WAIT:
             return request.name
         name = CHILD + self.key_of(request)
@@ -115,7 +118,7 @@ class Ledger:
         return name
 
     def claim_id(self, request: Request) -> str:
-        """Return the id of the claim: the row that represents a call of a queued workflow in its queue."""
+        """Return the id of a slot request: the row that represents a call of a queued workflow in its queue."""
         return self.run.uid + CLAIM + self.key_of(request)
 
     def child_of(self, request: Request) -> ChildRun:
@@ -160,7 +163,8 @@ class Ledger:
     def date(self, request: Request | None, row: StepRow, came: int) -> None:
         """Set `row.came`, the time at which a request's outcome has arrived.
 
-        The time is moved back to before all outcomes that the code had not received by then.
+        If the workflow's code had not yet received some earlier outcomes at that time, the time is moved back to
+        before those outcomes.
         """
         if came in self._delayed:
             came = self._delayed.start - 1
@@ -193,15 +197,18 @@ class Ledger:
             request.due = row.due
 
     def confirm(self, request: Request) -> None:
-        """Free the reserved place of an outcome that the code has received before its commit had ended.
+        """Record that the commit of a request's outcome has ended, after the code has received that outcome early.
 
-        The outcome counts as delivered only from now on.
+        This frees the outcome's place in the delivery order. The outcome counts as delivered only from now on.
         """
         del self.line[request]
         self._delayed = range(self._delayed.start, self.host.now())
 
     def deliver(self) -> None:
-        """Number the new results of outside steps, and deliver all outcomes that no undecided commit precedes."""
+        """Pass outcomes to the replay in order, up to the first outcome whose commit is not decided yet.
+
+        First give rows to the new results of outside steps (steps that are no actor methods).
+        """
         for step, result, stamp in self.results:
             if step.row is not None and step in self.replay.pending:
                 self._complete(step, step.row, result, stamp)

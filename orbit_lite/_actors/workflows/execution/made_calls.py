@@ -96,10 +96,10 @@ class MadeCalls:
         return result
 
     async def to_save(self) -> list[MadeCall] | None:
-        """Return the calls to save in a failed step's row, or None if they are too large. Raises OrbitError.
+        """Return the actor calls to save in a failed step's row, or None if they are too large. Raises OrbitError.
 
-        If the callee has a stored answer, even a call without a reply has run. If it has none, the method has only
-        read.
+        The store tells which calls have taken effect. A call whose answer the callee has stored has run, even if its
+        reply was lost. A call without a stored answer has changed nothing, and may be repeated.
         """
         records = self._records
         calls = list(self._earlier)

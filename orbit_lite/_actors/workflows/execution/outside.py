@@ -61,7 +61,10 @@ class OutsideAttempt(StepAttempt):
         return super().problem
 
     async def _take_outcome(self, runner: str) -> None:
-        """Wait while another process runs the function. Take its result or raise its failure, if it has either."""
+        """Wait while the process `runner` runs the step's function, and then take over its result or raise its failure.
+
+        If that process has neither, return without a result.
+        """
         host = self._host
         run = self._ledger.run
         question = Question(host.reference, run.id, self._ledger.attempt_of(self.request))

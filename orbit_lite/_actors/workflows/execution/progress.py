@@ -140,7 +140,7 @@ class Progress:
             self.starts.add(request)
 
     def cancel_attempt(self, request: Request) -> None:
-        """Cancel the attempt at a step, unless it may have taken effect in the cluster."""
+        """Cancel the running attempt at a step, unless its outcome may already be part of a commit."""
         if request in self.ledger.line:
             return
         self.tasks.cancel_attempt(request)
@@ -192,7 +192,10 @@ class Progress:
         return commit
 
     def _is_next(self, request: Request) -> bool:
-        """Return whether a step's outcome is the next thing for the code, and nothing else waits for the run."""
+        """Return whether this step's outcome is certain to reach the workflow's code before any other event does.
+
+        That requires that no other step, signal, timeout or stop of the run is under way.
+        """
         ledger = self.ledger
         if len(self.tasks.attempts) != 1 or len(ledger.line) != 1 or ledger.results or ledger.unsaved:
             return False

@@ -98,7 +98,11 @@ class Waiting:
         return self.agenda.taker_of(name) is not None
 
     async def _read_signals(self) -> ReceivedSignal | None:
-        """Read the first signal of each unread name. Stop at a cancellation, and return that."""
+        """Read the run's oldest signal of each name that has been notified since the last read.
+
+        Returns:
+            The run's cancellation signal if one is found, which ends the reading; otherwise None.
+        """
         for name in list(self._notifications.unread):
             self.claims.hear(name)
             if name not in self._read and self._is_wanted(name):

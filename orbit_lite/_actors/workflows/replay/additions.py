@@ -23,15 +23,15 @@ class Additions:
         self.failed: list[StepRow] = []
 
     def note_saved(self, row: StepRow) -> None:
-        """Note a newly saved outcome, and revoke all proofs unless its result is None.
+        """Note a newly saved outcome. Unless its result is None, require new trials for all added requests.
 
-        Any other result may lead the code down a path that no trial has checked.
+        Any other result may lead the code down a path that no trial replay has checked.
         """
         if row.result != "null":
             self.proven.clear()
 
     def note_delivered(self, request: Request, row: StepRow) -> None:
-        """Update the list `failed` when the code receives the outcome of a request."""
+        """Update `failed`, the list of the failed steps that changed code has added, when the code gets an outcome."""
         if row.kind is StepKind.SLEEP:
             return
         self.failed = [

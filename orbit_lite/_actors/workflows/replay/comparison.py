@@ -42,7 +42,7 @@ class Doubt(NamedTuple):
 
     @property
     def mismatch(self) -> Mismatch:
-        """The mismatch with which the run pauses if this doubt is confirmed."""
+        """The mismatch with which the run pauses if a further replay confirms that the step's data have changed."""
         step = named(self.row.kind, self.row.name, self.row.count)
         if self.reason is Reason.ORDER:
             return Mismatch(
@@ -116,7 +116,11 @@ class Comparison:
             self._reordered.setdefault(row.name, Doubt(Reason.ORDER, request, row))
 
     def _is_permutation(self, request: Request, row: StepRow) -> bool:
-        """Record a difference, and return whether the steps of this name have so far only swapped rows among them."""
+        """Record that a step's data differ from its row's data.
+
+        Returns:
+            Whether the differing steps of this name so far have the same data as their rows, only in another order.
+        """
         counts = self._unbalanced[row.name]
         for signature, change in ((self._signature(request), 1), (self._signature(row), -1)):
             counts[signature] = counts.get(signature, 0) + change
@@ -164,7 +168,7 @@ class Comparison:
 
     @property
     def doubt(self) -> Doubt | None:
-        """The most serious doubt that is still unresolved, or None."""
+        """The most serious open suspicion that a saved row belongs to another step than it has matched, or None."""
         if self._reordered or self._repeated or self._history.passed_spares:
             return next(self._doubts(), None)
         return None

@@ -103,7 +103,7 @@ class Findings:
 
     @property
     def count(self) -> int:
-        """The number of findings, without `reordered`. It grows when a replay has learned something new."""
+        """The number of facts that replays have learned about the code, not counting those in `reordered`."""
         return len(self.durations) + len(self.unstable) + len(self.by_given_data)
 
 
@@ -228,7 +228,10 @@ class History:
         return step.values if step.name in self.earlier_names else self.compared_data(step)
 
     def compared_data(self, step: Request | StepRow) -> str:
-        """Return the digest of a step's data to compare: `given_data` if generated fields are ignored, else `data`."""
+        """Return the digest by which a step's data are compared with a saved row.
+
+        That is `data`, or `given_data` if this step's fields with a default factory, such as `uuid4`, are ignored.
+        """
         if step.given_data and step.name in self.findings.by_given_data:
             return step.given_data
         return step.data
@@ -322,7 +325,10 @@ class History:
                 self.retimed.append(request)
 
     def _give_free_count(self, request: Request) -> None:
-        """Raise the count of a new request until no row and no other request has the same kind, name and count."""
+        """Increase a new request's `count`, its number among the requests of its kind and name, until it is unique.
+
+        Unique means that no saved row and no other request has the same kind, name and count.
+        """
         key = (request.kind, request.name)
         while id_of(request) in self._used_ids:
             request.count = self._last_counts.get(key, request.count) + 1
@@ -356,8 +362,8 @@ class History:
     def _match_corrected(self, requests: list[Request], matches: Matches) -> None:
         """Match a retried step with its row although its arguments were corrected, so that it keeps its `step_key()`.
 
-        If an attempt has read that key, the run pauses, and only `resume` can confirm that it is the same work. If no
-        attempt has, and a step of the same name has completed, other arguments mean another item of a loop.
+        If an earlier attempt has read that key, the run pauses until `resume` confirms that the work is the same. If no
+        attempt has read it, and a step of the same name has completed, the step counts as another item of a loop.
         """
         place_of = attrgetter("kind", "name", "target", "launches", "branch", "anchor")
         names = {(request.branch, request.anchor): request.name for request in requests if request.work is not None}
@@ -478,7 +484,7 @@ class History:
     # ------------------------------------------------------------ mismatches
 
     def _claim(self, item: Request | StepRow) -> object:
-        """Return the key in which a request and a row agree if the row certainly belongs to that request."""
+        """Return a strict matching key: a request and a saved row with equal keys certainly belong together."""
         return _ANY_TIME.attributes(item), self._detail(item), item.branch
 
     def _check_claims(self, requests: list[Request]) -> None:

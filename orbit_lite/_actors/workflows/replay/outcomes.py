@@ -85,9 +85,10 @@ class Outcomes:
         return heappop(self.regular)
 
     def _came_before_additions(self, row: StepRow, pending: Collection[Request]) -> bool:
-        """Return whether an outcome is the run's earliest undelivered one, and came before all added requests began.
+        """Return whether a saved outcome may be delivered ahead of the requests that changed code has added.
 
-        Such an outcome need not wait for the added requests, and may cancel them.
+        It may if it is the run's earliest undelivered outcome, and arrived before all those requests began. The code
+        may then cancel them.
         """
         if not row.came:
             return False

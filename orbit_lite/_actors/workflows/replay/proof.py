@@ -217,7 +217,7 @@ async def _prove_additions(replay: Replay) -> None:
 
 
 def _shortfall(replay: Replay, trial: Trial, number: int) -> Mismatch | None:
-    """Return a mismatch if a trial has not reached all saved rows, or the limit of trials is reached; otherwise None.
+    """Return a mismatch if a trial replay has missed a saved row, or was the last trial allowed; otherwise None.
 
     Args:
         replay: the replay whose added requests are being checked.

@@ -38,9 +38,9 @@ def call_around(request: Request) -> Request | None:
 
 
 def slot_holder(request: Request, run: RunRow) -> RunRow:
-    """Return the row that holds the queue slot in which a step or a child works.
+    """Return the row that holds the queue slot in which a step or a child run works.
 
-    That is the claim of the queued call around the request, or `run` if there is none.
+    Inside a call of a queued workflow, that is the call's own row (its slot request). Otherwise it is `run`.
     """
     call = call_around(request)
     if call is None:
@@ -71,7 +71,7 @@ class OwnCalls:
         *,
         may_queue: bool,
     ) -> None:
-        #: The requests of the calls whose claims need an update. The replay's owner empties it.
+        #: The requests of the calls whose rows in their queues need an update. The replay's owner empties it.
         self.changed: dict[Request, None] = {}
         self._main_declaration = getattr(main.function, DECLARATION, None)
         self._methods = methods

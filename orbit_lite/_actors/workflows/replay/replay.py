@@ -312,7 +312,11 @@ class Replay:
         return self.timeline.latest
 
     def _resume(self, request: Request, row: StepRow) -> dict[Request, None]:
-        """Attach the row of an unfinished or cancelled step to its request. Return the set that the request joins."""
+        """Attach the saved row of an unfinished or cancelled step to its request.
+
+        Returns:
+            The collection to which the caller must add the request: the pending, delayed or cancelled requests.
+        """
         request.row = row
         has_other_duration = request.work is None and row.due and row.hint != request.hint
         if not has_other_duration:
@@ -342,7 +346,7 @@ class Replay:
 
     @property
     def may_need_proof(self) -> bool:
-        """Whether a later request may have to be checked by trials, so that `needs_proof` can still become true."""
+        """Whether `needs_proof` can still become true, because the code may differ from the run's saved rows."""
         return self.is_behind or self.history.has_spares or bool(self.comparison.differences)
 
     @property
@@ -373,10 +377,10 @@ class Replay:
             request.row = row
 
     def _try_to_arrive(self) -> None:
-        """Declare that the code has caught up with the saved rows, and release the delayed requests.
+        """Clear `is_behind` and release the delayed requests, if the code has caught up with the run's saved rows.
 
-        Do nothing while added requests may still lead the code to further rows. If the code has missed a row that it
-        must reach, set `mismatch` instead.
+        Do nothing while requests that changed code has added may still lead to further rows. If the code has missed a
+        row that it must reach, set `mismatch` instead.
         """
         if self.mismatch is not None:
             return

@@ -55,7 +55,7 @@ class Uuids:
         return UUID(bytes=sha256(seed.encode()).digest()[:16], version=4)
 
     def are_as_saved(self) -> bool:
-        """Return whether each branch had made as many uuids as the rows say, by the position that they say."""
+        """Return whether this replay agrees with the saved rows on how many uuids each task had made, and by when."""
         return all(
             bisect_right(self._positions.get(branch, ()), position) == count
             for branch, (count, position) in self._saved.items()

@@ -47,7 +47,7 @@ def draw_weighted(
 
 
 def duration(draw: float, longest: float = 6.0) -> float:
-    """Return 50 ms to `longest` seconds, evenly distributed over the orders of magnitude."""
+    """Map a random number in [0, 1) to a duration between 50 ms and `longest` seconds, on a logarithmic scale."""
     return 0.05 * math.pow(longest / 0.05, draw)
 
 
@@ -197,6 +197,6 @@ def in_order(actions: Iterable[Action]) -> list[Action]:
 
 
 def full_plan(config: SimulationConfig | None) -> Plan:
-    """Return the plan that leaves nothing of a seed out."""
+    """Return the `Plan` for a complete simulation run: with all its steps, clients and faults."""
     config = config or SimulationConfig()
     return Plan(config.steps, config.clients)

@@ -100,7 +100,10 @@ class Network(Generic[_Host]):
     # ------------------------------------------------------------ faults
 
     def delay(self, links: Iterable[Link], by: float, seconds: float) -> None:
-        """Delay the messages that are sent in the next seconds. Where faults overlap, the worst one counts."""
+        """For the next `seconds`, delay each message on these links by `by` seconds.
+
+        Where such faults overlap, the longest delay counts.
+        """
         for link in links:
             (delays := self._delays.setdefault(link, [0.0])).append(by)
             if seconds < inf:
@@ -131,7 +134,7 @@ class Network(Generic[_Host]):
                 self.after(self.random.random() * spread, deliver)
 
     def heal(self) -> None:
-        """End all faults, and lift the rate."""
+        """End all network faults, and remove the limit on the bandwidth of the links."""
         self.weather.lost = self.weather.doubled = self.weather.late = 0.0
         self._delays.clear()
         self._largest.clear()

@@ -187,7 +187,7 @@ class Process(ManualLoop, VirtualTimeLoop):
         return timer
 
     def stop(self) -> None:
-        """End the turn after the running callback, so that the world can act before the next one."""
+        """Return control to the simulation after the running callback, so that it can act before the next callback."""
         self._is_in_turn = False
 
     # ------------------------------------------------------------ turns
@@ -204,7 +204,10 @@ class Process(ManualLoop, VirtualTimeLoop):
         return when
 
     def notice(self) -> None:
-        """Schedule the process's next turn. Call this after a thread has given the process something to do."""
+        """Have the simulation run this process when its next callback or timer is due.
+
+        Call this after a real thread has given the process something to do.
+        """
         now = self.world.now
         if self.runs and (when := now if self.ready else max(now, self.next_timer())) < self._next:
             self._next = when
@@ -222,7 +225,10 @@ class Process(ManualLoop, VirtualTimeLoop):
             self.ready.append(heappop(timers)[2])
 
     def run_callbacks(self) -> None:
-        """Run all that is due at this moment, in asyncio's order. Raises Violation if that has no end."""
+        """Run the callbacks and timers that are due now, in asyncio's order, until none is left.
+
+        Raises Violation if the callbacks keep scheduling further callbacks without end.
+        """
         ready, self._is_in_turn = self.ready, True
         for _ in range(_MOST_ROUNDS):
             self.poll_sockets()
@@ -276,7 +282,7 @@ def repeatable(world: _Seeded) -> Iterator[None]:
 
 
 class _Defects(logging.Handler):
-    """Reports a logged error as a broken rule, unless a peer or a fault can cause it."""
+    """A logging handler that records each logged exception as a `Violation`, unless a peer or a fault can cause it."""
 
     def __init__(self, broken: list[Exception], world: World, expected: tuple[type[BaseException], ...]) -> None:
         super().__init__(logging.ERROR)

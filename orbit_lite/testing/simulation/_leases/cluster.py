@@ -99,7 +99,11 @@ class Cluster:
         self.watch(node, event)
 
     def _follow(self, node: Node, change: Change) -> None:
-        """Call the actors as soon as a node learns that they have moved, and count what the cluster decides."""
+        """Handle a change that a node's directory has applied.
+
+        The node calls an actor as soon as it learns that the actor has moved. Each new log entry about a node is
+        checked and counted.
+        """
         if isinstance(change, PlacementChange):
             node.process.call_soon(node.call, change.reference)
         if not isinstance(change, NodeChange):
@@ -133,7 +137,7 @@ class Cluster:
             node.call(actor)
 
     def run(self, node: Node, actor: AddressableReference, activation: Activation) -> None:
-        """Run a method that reads the actor's state from memory, and saves the next one."""
+        """Simulate a call of an actor: check that its value in memory is the saved value, and save the next value."""
         self.calls += 1
         self.unanswered.discard(actor)
         if activation.value is None:

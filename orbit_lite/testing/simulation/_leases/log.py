@@ -159,7 +159,10 @@ class Log:
         self.pump()
 
     def append(self, command: LiteCommand) -> tuple[int, int]:
-        """Return the term and index of the new entry. Raises NotLeader, ProposalDropped."""
+        """Propose a command to the Raft core, and return the new entry's term and index.
+
+        Raises NotLeader or ProposalDropped.
+        """
         position = self.core.propose([command], self.process.time())
         self.process.call_soon(self.pump)
         return position

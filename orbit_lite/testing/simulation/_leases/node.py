@@ -105,17 +105,17 @@ class Node:
 
     @property
     def works_until(self) -> float:
-        """The time until which code of its actors may run, in shards too, if the node hears nothing more."""
+        """The time until which the node's actors may still run, also in its shards, if its lease is not renewed."""
         return max(self._vacant_from, self.lease_ends + GRACE, self._promised + GRACE)
 
     @property
     def is_ending(self) -> bool:
-        """Whether work of a lost lease may still run."""
+        """Whether the node has lost a lease so recently that the actors of that lease may still be running."""
         return self.process.time() < self._vacant_from
 
     @property
     def support(self) -> tuple[int, float]:
-        """The node's incarnation, and the time since which it believes that a majority has supported it."""
+        """The node's incarnation, and since when the node believes that a majority confirms its heartbeats."""
         return self.directory._registration.incarnation, self.directory._registration.support.since
 
     def _lease_lost(self, left: float) -> None:

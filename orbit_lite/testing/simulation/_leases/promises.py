@@ -35,7 +35,7 @@ class Promises:
         self._testified: dict[tuple[str, str, int], int] = {}  # the suspicion's revision
 
     def asks(self, node: Node) -> None:
-        """Check a node that sends a heartbeat: a majority must not have been silent while it assumes support."""
+        """Check, as a node sends a heartbeat, that it does not count on support which most voters have not given."""
         core, now = node.log.core, self._world.now
         if self._voters_index < core.log.configuration_index and not core.is_changing:
             self._voters, self._voters_since = core.configuration.voters, now
@@ -54,7 +54,11 @@ class Promises:
         return any(node.log.core.log.configuration_index > self._voters_index for node in self._nodes.values())
 
     def answered(self, witness: Node, request: Renew | Testify, answer: Answer) -> None:
-        """Check that a witness reports a node's silence truthfully, and does not support it after testifying."""
+        """Check the answer of a witness (a voter that receives heartbeats) to a heartbeat or to a request to testify.
+
+        The witness must not overstate how long a node has been silent. Once it has testified to that silence, it must
+        not confirm the node's heartbeats any more.
+        """
         if answer.silence is None:
             return
         name, now = request.node_id.key, self._world.now
@@ -71,7 +75,11 @@ class Promises:
             self._world.fail("testimony", f"{witness.name} supports {name} after it has testified")
 
     def committed(self, node: Node, entry: Register | None) -> None:
-        """Check a log entry about a node when the first replica applies it. None means the node is forgotten."""
+        """Check a log entry about a node's lease when the first replica applies the entry.
+
+        Args:
+            entry: the node's new record in the directory, or None if the directory has removed the node.
+        """
         before, self._entries[node.name] = self._entries.get(node.name), entry
         if entry is not None and before is not None and is_expiry(entry) and not is_suspected(before):
             self._world.fail("verdict", f"{node.name} expires, although it has registered again")

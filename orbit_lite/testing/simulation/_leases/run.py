@@ -234,7 +234,10 @@ class _LeaseSimulation(Driver):
             self._cluster.start(node.name, is_old=node.is_old)
 
     def _links(self, kind: str, name: str, luck: Random) -> list[Link]:
-        """Return the links between the node's side and the rest that such a fault hits."""
+        """Choose the network links that a fault of this kind cuts, between the node `name` and other nodes.
+
+        In a partition, some random nodes stay on the side of `name`.
+        """
         others = [other for other in self._cluster.names if other != name]
         luck.shuffle(others)
         near = luck.randrange(len(others) or 1)
@@ -244,7 +247,7 @@ class _LeaseSimulation(Driver):
         return out + back if kind == "partition" else luck.choice((out, back))
 
     def _isolate(self, name: str, near: list[str], seconds: float) -> None:
-        """Cut a node off from the log, and let its heartbeats reach only these witnesses."""
+        """Cut a node's Raft connections for `seconds`, and let its heartbeats reach only the nodes in `near`."""
         far = [other for other in self._cluster.names if other not in near]
         self._network.cut(between([name], self._cluster.names, RAFT) + links([name], far, LEASES), seconds)
 
@@ -261,7 +264,10 @@ class _LeaseSimulation(Driver):
         return [name for name in self._cluster.names if NodeId(name) not in voters]
 
     def _leave_bare_majority(self, node: Node, seconds: float, luck: Random) -> None:
-        """Let the node reach just enough witnesses, but no leader. Disturb them when the leader suspects it."""
+        """Cut a node off from the leader, and let its heartbeats reach just enough voters for a majority.
+
+        Then disturb those voters while the leader suspects the node: replace, restart or slow them.
+        """
         cluster, followers = self._cluster, self._followers(luck)
         if not followers:
             return
@@ -291,7 +297,10 @@ class _LeaseSimulation(Driver):
             self._change_voters([*self._learners(), node.name, *demoted])
 
     def _elect_old_leader(self, luck: Random) -> None:
-        """Let an earlier release lead. It ends a lease by the log's clock, although a majority supports the node."""
+        """Make a node that behaves as a release without heartbeats the leader, and cut another node off from it.
+
+        Such a leader ends the other node's lease by the log's clock, although a majority confirms its heartbeats.
+        """
         cluster, world, followers = self._cluster, self.world, self._followers(luck)
         if len(followers) < 2:
             return
@@ -303,7 +312,10 @@ class _LeaseSimulation(Driver):
         self._end = max(self._end, world.now + 4 * FAILOVER)
 
     def _delay_registration(self, node: Node, seconds: float, luck: Random) -> None:
-        """Let the node's last registration reach the leader between a testimony and the expiry."""
+        """Delay a node's new registration, so that it reaches the leader just before the node's lease is ended.
+
+        The registration arrives after a voter has testified that the node is silent.
+        """
         self._network.hold(links([node.name], self._cluster.names, RAFT), FAILOVER + seconds)
         node.process.post(node.register_anew)
         self.world.after(0.0, partial(node.process.pause, FAILOVER + seconds, timers_last=False))  # once it is sent
@@ -324,7 +336,7 @@ class _LeaseSimulation(Driver):
     # ------------------------------------------------------------ stalled loops
 
     def _stall(self, node: Node, seconds: float, luck: Random) -> None:
-        """Let a method block the node's loop, while a thread reports it."""
+        """Simulate a method that blocks the node's event loop, while a thread reports the stall to the voters."""
         cluster, world = self._cluster, self.world
         actors = [actor for actor in node.actors if node.process.runs and node.runs(actor)][:1]
         if (

@@ -154,7 +154,7 @@ class Cluster:
         self.look_soon()
 
     def look_soon(self) -> None:
-        """Let each log find another leader, if a change in the cluster makes that necessary."""
+        """Make each simulated replicated log elect a new leader, if a change in the cluster has made that necessary."""
         for log in dict.fromkeys(self._logs.values()):
             log.look_soon()
 

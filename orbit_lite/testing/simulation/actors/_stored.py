@@ -25,7 +25,10 @@ class Commits:
         self._numbers: dict[str, int] = {}  # of the last entry of each journal
 
     def apply(self, index: int, data: bytes) -> list[Change]:
-        """Take an entry, and return the changes that have taken effect, except those that came in parts."""
+        """Apply a log entry, and return its changes to actors that have taken effect.
+
+        Changes that were split over several entries are left out.
+        """
         reply, entry = self.records.apply(index, data), read_entry(data)
         if entry.number <= self._numbers.get(entry.journal, 0):
             return []
@@ -36,12 +39,15 @@ class Commits:
 
 
 def changes_in(commits: Iterable[StoredCommit]) -> list[Change]:
-    """Return the changes of commits, without the actors that they have only read."""
+    """Return the changes to actors in these commits. Leave out the actors that a commit has only read."""
     return [one for commit in commits for one in commit.changes if one.version != one.read or one.later]
 
 
 def values_in(state: RecordsState, actor: AddressableReference, space: str) -> list[Any]:
-    """Return the values of a collection in the order of their keys. Raises Violation if its count differs."""
+    """Return the values of an actor's saved collection, in key order.
+
+    Raises Violation if the collection's saved count differs from its number of rows.
+    """
     if (record := state.record(actor_to_text(actor))) is None:
         return []
     page = cast(RowPage, answer(state, ScanRows(actor, record[0], space)))
@@ -51,5 +57,5 @@ def values_in(state: RecordsState, actor: AddressableReference, space: str) -> l
 
 
 def entries_in(state: RecordsState, question: ScanIndex | ScanActors) -> list[tuple[str, bytes]]:
-    """Return the key of each actor that a scan finds, and its key in the index, sorted."""
+    """Run a scan, and return a sorted list with a pair for each actor found: the actor's key and its index key."""
     return sorted((str(saved.actor.key.value), saved.key) for saved in cast(ActorPage, answer(state, question)).actors)

@@ -56,7 +56,7 @@ class Account:
         return len(self.state.entries)
 
     async def gift(self, number: int, other: str, cents: int) -> list[int]:
-        """Give both accounts money: two changes, and the second one follows a call."""
+        """Add `cents` to the account `other` by a call, and then to this account, without a transaction."""
         theirs = await self.context.actor(Account, other).move(number, cents)
         return [await self.move(number, cents), theirs]
 
@@ -70,7 +70,7 @@ class Account:
         return await self.context.transact(both)
 
     async def promise(self, number: int, other: str, cents: int) -> int:
-        """Pay later, by a scheduled call."""
+        """Take `cents` from this account now, and schedule a call that adds them to the account `other`."""
         length = await self.move(number, -cents)
         target = self.context.actor(BOOK, other)
         self.context.later("move", number, cents, to=target, after=number % 5, name=str(number))

@@ -129,7 +129,7 @@ async def _call(operation: Operation, attempt: Attempt, member: Member) -> Any:
 
 
 async def _import(operation: Operation, _: Attempt, member: Member) -> None:
-    """Let the other cluster pay, in a transaction that it coordinates."""
+    """Move money from another cluster into an account, by a two-phase commit that the other cluster coordinates."""
     account = AddressableReference.of(BOOK, operation.accounts[0])
     steps = [
         TransactionOperation("1", TILL, "take", operation.number),
@@ -146,7 +146,7 @@ async def _search(operation: Operation, _: Attempt, member: Member) -> list[int]
 
 
 async def _transact(operation: Operation, _: Attempt, member: Member) -> Any:
-    """Let the node run a transaction. If it has run before, the node knows the result."""
+    """Run an operation as a transaction on a node. A repeated transfer has the same id, and gets the saved result."""
     system = member.system
     if operation.kind == "audit":
         return await system.run_transaction(_looking(system, operation), [], timeout=_PATIENCE)

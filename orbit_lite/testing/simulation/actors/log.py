@@ -57,7 +57,7 @@ class Proposal:
         self.answer = answer
 
     def copy(self) -> Proposal:
-        """Return the same entry, for which nobody waits."""
+        """Return a duplicate of this proposal without the future, so that nobody waits for the duplicate's result."""
         return Proposal(self.replica, self.machine, self.data, None)
 
     def fail(self, error: OrbitError) -> None:
@@ -112,7 +112,7 @@ class Log:
         return heard * 2 > len(self.members)
 
     def leader_for(self, node_id: NodeId) -> NodeId | None:
-        """Return the leader if it can work and the node reaches it."""
+        """Return the leader if it reaches both a majority and the node `node_id`; otherwise None."""
         leader = self.leader
         if leader is None or not self._reaches_majority(leader) or not self.network.connects(leader.key, node_id.key):
             return None
@@ -296,7 +296,7 @@ class Replica:
         return self._log.members
 
     def get_address(self, node_id: NodeId) -> str:
-        """Return the node's name: calls need no more."""
+        """Return the node's id as text, which serves as its address on the simulated network."""
         return str(node_id)
 
     def get_current_term(self) -> int:

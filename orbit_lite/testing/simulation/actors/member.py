@@ -96,7 +96,7 @@ def stream_actor(
 async def _subscribe_at(
     network: Network[Member], source: Host, node_id: NodeId, topic: Topic, forwards: int = 0
 ) -> AsyncGenerator[Update, None]:
-    """Subscribe through a node as `SubscriptionsService` lets a caller, and yield the updates."""
+    """Subscribe to a topic through a node, and yield the updates. The node serves it as `SubscriptionsService` does."""
 
     async def serve(member: Member, send: Callable[[Sequence[Update]], Awaitable[None]]) -> None:
         subscribe = partial(member.system._subscribers.subscribe, forwards=forwards)
@@ -281,7 +281,10 @@ class Calls:
             raise ConnectError("no other member answers")
 
     def forget(self, node_id: NodeId) -> None:
-        """Call `on_gone`. There is no connection to close: calls to a dead node fail by themselves."""
+        """Handle the departure of another node by calling the callback `on_gone`.
+
+        There is no connection to close: simulated calls to a dead node fail by themselves.
+        """
         self.on_gone()
 
 
@@ -334,7 +337,7 @@ class Member(LocalNode):
         self.process.spawn(self._start(raft, resources), "start")
 
     def move_actors(self) -> None:
-        """Give up all actors, as rebalancing gives up some."""
+        """Hand all of this node's actors over to other nodes, in the way that rebalancing moves actors."""
 
         async def move() -> None:
             for name in self.registry.types if hasattr(self, "system") else ():

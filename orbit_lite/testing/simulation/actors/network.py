@@ -38,7 +38,7 @@ succeed = fail = settle
 
 
 class Host(Protocol):
-    """A node or a client. Its process has its address as name."""
+    """A node or a client on the simulated network. The name of its process is its address."""
 
     process: Process
 
@@ -157,7 +157,10 @@ class _Carried(Call, Generic[_Host, _Result]):
         self.network.after(self.network.silence(), self.finish, ConnectionLost(f"{self._target} does not answer"))
 
     def abandon(self) -> None:
-        """Tell the host that the caller has left. As on a real stream, this never overtakes the call."""
+        """Cancel the task that serves this call, because the caller has left.
+
+        As on a real gRPC stream, the cancellation never arrives before the call itself.
+        """
         network, process = self.network, self.network.hosts[self._target.key].process
         if self._is_on_its_way:
             network.after(network.latency(), self.abandon)

@@ -87,7 +87,7 @@ class Witness:
                 self._fail("indexes", f"{field.name} has {entries}, for {books}")
 
     def _read(self, name: str, state: bytes) -> list[int]:
-        """Return the operations that are new in a book."""
+        """Check an account's newly committed state, and return the numbers of the operations that are new in it."""
         document, book = json.loads(state), self.books[name]
         entries = document.get("entries", [])
         if entries[: len(book)] != [number for number, _ in book]:
@@ -150,7 +150,7 @@ class Witness:
                     self._check_order(operation, seen)
 
     def _check_order(self, operation: Operation, seen: Mapping[str, int]) -> None:
-        """Check that there is a moment in which the answer was true, between question and answer."""
+        """Check that the account states in an operation's answer all existed at one moment during the operation."""
         after, before = operation.begin, operation.end or inf
         for name, length in seen.items():
             book = self.books[name]

@@ -37,7 +37,7 @@ class Cluster:
         self._unanswered: set[AddressableReference] = set()
 
     def start(self, node_id: NodeId, process: Process) -> Node:
-        """Start a node. It takes the address over from an earlier process of this id, which may still run."""
+        """Start a node. It takes over the address of any earlier process with this id, which may still run."""
         self._starts += 1
         info = NodeInfo(node_id, f"http://{node_id.key}:50051", 50051, _HOSTED)
         node = self.nodes[node_id] = Node(info, self.network, process.post, incarnation=self._starts << 10)
@@ -74,7 +74,10 @@ class Cluster:
         node.spawn(partial(self._serve, node, actor, forwards))
 
     def call_all(self, leases: float) -> None:
-        """Call each actor by some node until it has answered. Raises Violation."""
+        """Call each actor through random nodes until it has answered.
+
+        Raises Violation if that takes longer than `leases` lease durations.
+        """
         self._unanswered, nodes = set(self.actors), self.alive
 
         def missing() -> str:
@@ -114,7 +117,7 @@ class Cluster:
             world.fail("growing epochs", f"{actor} has {epoch} after {before}")
 
     def deactivate(self, actor: AddressableReference) -> Node | None:
-        """End an actor as if it were idle. Return its node."""
+        """Deactivate an actor as if it were idle. Return the node of its last activation, or None if it had none."""
         if actor not in self._latest:
             return None
         node = self._latest[actor][0]

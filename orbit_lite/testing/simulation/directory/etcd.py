@@ -102,7 +102,7 @@ class MemoryEtcd:
                 self.put(key, None)
 
     def break_watches(self) -> None:
-        """End all streams, as a compaction does to those that lag."""
+        """End all watch streams, as etcd ends the watches that lag behind a compaction."""
         watchers, self.watchers, self._unsent = self.watchers, {}, []
         for watcher in watchers:
             watcher(None)

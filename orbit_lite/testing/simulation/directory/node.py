@@ -77,7 +77,7 @@ class Node:
         self.is_alive = False
 
     async def shut_down(self, draining: float = 0.0) -> None:
-        """Drain for some seconds, and say goodbye."""
+        """Announce that the node is draining, wait for `draining` seconds, and stop its directory cleanly."""
         self.info = dataclasses.replace(self.info, status=NodeStatus.DRAINING)
         self.directory.session.announce()
         await asyncio.sleep(draining)

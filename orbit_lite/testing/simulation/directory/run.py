@@ -128,7 +128,10 @@ class _DirectorySimulation(Driver):
         self.world.after(seconds + LEASE / 3, node.spawn, node.shut_down)
 
     def _delay_grants(self) -> None:
-        """Let all actors ask for new grants, which arrive only after the next change of owners."""
+        """Deactivate and call all actors while lookups of their placement are slow.
+
+        The answers that grant the new placements then arrive only after the next change of the partitions' owners.
+        """
         self._network.lookup_lag = LEASE / 5
         self.world.after(0.1, setattr, self._network, "lookup_lag", 0.0)
         for actor in self._cluster.actors:

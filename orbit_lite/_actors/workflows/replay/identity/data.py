@@ -102,7 +102,7 @@ class _Walk:
         self._opens_sets = opens_sets
 
     def text_of(self, values: list[object]) -> str:
-        """Return the text to hash for some values: one entry for each value in them, except for opaque objects."""
+        """Return the text to hash for `values`: an entry for each nested value, except for unreadable objects."""
         lines = []
         parts: list[_Part] = [("", value) for value in values]
         for name, value in islice(parts, self._max_values):

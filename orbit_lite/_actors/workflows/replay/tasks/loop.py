@@ -147,7 +147,7 @@ class WorkflowLoop(CustomLoop):
 
     @property
     def branch(self) -> Branch:
-        """The branch of the running code."""
+        """The `Branch` (identity across replays) of the running task; the root branch if no task is running."""
         task = self.task
         return self._root if task is None else task.branch
 
@@ -297,9 +297,9 @@ class WorkflowLoop(CustomLoop):
         del self._note_fork
 
     def refuse(self) -> None:
-        """Raise Suspended, because the code has made a request during `unwind`.
+        """Raise Suspended, because the workflow's code has requested a step or a wait while `unwind` ends its tasks.
 
-        After too many such requests, return instead. The code then waits, which stops it.
+        After too many such requests, return normally. The code then waits for an outcome that never comes.
         """
         self._refusal_count += 1
         if self._refusal_count <= _MAX_THROWS:

@@ -112,9 +112,10 @@ class Task(asyncio.Task[Any]):
             self._deferring[self] = None
 
     def defers(self, cause: Cause) -> bool:
-        """Return whether the task must postpone a cancellation that the outcome `cause` has triggered.
+        """Return whether the task must postpone a cancellation that the late outcome `cause` has triggered.
 
-        It must if it waits in a cleanup block that it entered after that outcome came, but before it was delivered.
+        The task must if it waits in a cleanup block, such as `finally`, that it has entered between the outcome's
+        arrival and the outcome's delivery to the code.
         """
         for coroutine, block in cleanup_blocks(self.get_coro()):
             is_cleanup = block.is_cleanup if cause.by_structure else block.was_cleanup
@@ -141,7 +142,7 @@ class Task(asyncio.Task[Any]):
         self._deferring[self] = None
 
     def _take_back(self, deferred: Deferred, awaited: asyncio.Future[Any]) -> None:
-        """Postpone a cancellation that this task has forwarded to `awaited`, if `awaited` has postponed it, too."""
+        """Postpone a cancellation of this task if `awaited`, to which it was forwarded, has postponed it, too."""
         if self.cancelling() > deferred.level and _has_deferred(awaited):
             super().uncancel()
             self._defer(deferred)

@@ -121,7 +121,10 @@ async def look(actor: Contents, kind: str, key: int, check: _Check) -> None:
 
 
 async def _follow(items: Any, keys: range, rows: Callable[[Model], Mapping[int, object]], check: _Check) -> None:
-    """Check that each item of a scan is the next one at that moment, while other tasks may run in between."""
+    """Iterate over a scan of a collection, and check each item against the model's next item at that moment.
+
+    Other tasks may run between two items.
+    """
 
     def first(model: Model) -> object:
         return next(((key, rows(model)[key]) for key in keys if key in rows(model)), None)

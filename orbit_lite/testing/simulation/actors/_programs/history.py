@@ -66,7 +66,7 @@ class Run:
 
     @property
     def attempt(self) -> Run:
-        """The run of the outermost function."""
+        """The execution of the outermost transaction function around this execution; `self` if it is not nested."""
         return self if self.transact.outer is None else self.transact.outer.attempt
 
 
@@ -111,7 +111,7 @@ class Turn:
 
     @property
     def is_transacting(self) -> bool:
-        """Whether a transaction that it began has not ended."""
+        """Whether a transaction that this execution of the method has begun is still open."""
         return any(transact.end is None for transact in self.transacts)
 
 
@@ -123,7 +123,11 @@ class Place:
     function: Run | None = None
 
     def transaction(self) -> tuple[Run | None, str]:
-        """Return the transaction function that owns a call made here, and why the call must not count, or ""."""
+        """Find the transaction to which a call belongs that a program makes at this place.
+
+        Returns:
+            The execution of the transaction's function, or None; and why the call must not take effect, or "".
+        """
         run, turn = self.function, self.turn
         if run is None and turn is not None and (run := turn.call.run) is not None:
             if turn.is_over:
@@ -242,7 +246,12 @@ class History:
             self.fail("blame", f"{turn.unit} took no slug, and failed: {error}")
 
     def answered(self, call: Call, number: int, seen: list[int]) -> None:
-        """Record a call's result: the `number` of the unit that returned it, and the changes that it has `seen`."""
+        """Record that a caller has got the result of a call.
+
+        Args:
+            number: identifies the `Unit` (group of changes) whose execution has returned the result.
+            seen: the numbers of the changes that the result shows.
+        """
         unit = self._units[number]
         unit.is_confirmed = True
         self._note(f"call #{call.number}", f"gets the result of {unit}")
@@ -284,7 +293,7 @@ class History:
 
     @contextmanager
     def yielding(self, turn: Turn) -> Iterator[None]:
-        """Record a stream's `yield`, which ends one unit of changes and begins the next."""
+        """Record a streaming method's `yield`. The changes before it and after it are committed separately."""
         self._note(turn.unit, "yields")
         turn.leaving, turn.unit = turn.unit, self._unit(turn.unit.name, turn.call.run, turn.call.veto)
         yield
@@ -402,7 +411,11 @@ class History:
             run.is_over = True
 
     def committed(self, transact: Transact, number: int) -> None:
-        """Record that `transact` has returned the result of the function whose unit has this number."""
+        """Record that a call of `transact` has returned a result.
+
+        Args:
+            number: identifies the `Unit` (group of changes) of the execution whose result was returned.
+        """
         unit = self._units[number]
         self._note(_name_of(transact.place), f"gets the result of {unit}")
         is_own = any(run.unit is unit for run in transact.runs)

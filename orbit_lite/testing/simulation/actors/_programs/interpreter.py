@@ -258,7 +258,7 @@ class Interpreter:
                 await _interrupted(self.sequence(step), step.count, limit)
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Start a task. The run does not end before it."""
+        """Start `work` as a task, and register the task so that the simulation waits for its end."""
         task = asyncio.create_task(work)
         self.stage.tasks[task] = None
         task.add_done_callback(self.stage.tasks.pop)

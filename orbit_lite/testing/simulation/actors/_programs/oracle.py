@@ -43,7 +43,7 @@ class Unit:
         self.veto = self.veto or reason
 
     def objection(self) -> str:
-        """Return why the unit must not count, for a reason of its own or of a parent; empty: it may."""
+        """Return why these changes, or those of an enclosing transaction, must not take effect; "" if they may."""
         return next((f"{unit} must not count: {unit.veto}" for unit in self.chain() if unit.veto), "")
 
     def __str__(self) -> str:

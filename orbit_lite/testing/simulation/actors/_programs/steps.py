@@ -72,7 +72,7 @@ class Step:
 
 
 def draw_weights(random: Random) -> dict[str, float]:
-    """Return how often the programs of one run have each kind of step and of edit."""
+    """Draw the relative frequency of each kind of step and of edit, for the programs of one simulation run."""
     weights = _KINDS | EDITS
     kinds = [kind for kind in weights if kind in _BASIC or random.random() < (0.4 if kind == "erase" else 0.7)]
     weights[random.choice(_FAVOURITES)] *= 8
@@ -124,7 +124,10 @@ class _Drawing:
         return tuple(Step("sequence", self.body(scope)) for _ in range(self._random.randint(2, 3)))
 
     def _method(self, scope: _Scope, *, writes: float = 0.7) -> tuple[Step, ...]:
-        """Return a method's body. Most begin with a change, which shows later whether the call has counted."""
+        """Draw the steps of an actor's method.
+
+        Most methods begin with a change of the state, which later shows whether the call has taken effect.
+        """
         steps = [self._write(scope)] if self._random.random() < writes else []
         if self._random.random() < 0.5 and "look" in self._weights:
             steps.append(self._look())

@@ -39,7 +39,7 @@ _CHANGES = {"method": 1, "call": 1, "transaction": 3}
 
 @dataclass(slots=True)
 class _Function:
-    """One call of an outside step's function."""
+    """The record of one call of the function of an outside step (a workflow step that is no actor method)."""
 
     process: Process
     began: float
@@ -78,7 +78,12 @@ class Model:
     # ------------------------------------------------------------ what steps do
 
     def argument(self, name: str, number: int) -> None:
-        """Check that the result `number`, with which the step `name` begins, was saved by an earlier step."""
+        """Check that a workflow step begins only after the earlier result that it gets as its argument was saved.
+
+        Args:
+            name: the name of the step that begins.
+            number: the step's argument, which an earlier step has returned.
+        """
         if str(number) not in self._results:
             self._world.fail("order", f"{name} begins with the result {number}, which is not saved")
 
