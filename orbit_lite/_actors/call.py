@@ -64,18 +64,19 @@ _BY_CLUSTER = (Stage.SEEKING, Stage.MOVING, Stage.SAVING, Stage.HELD)
 
 
 class ActorCall:
-    """One call of one actor, with all that the node tracks about it until it ends.
+    """One call of one actor, with everything that the node tracks about the call until it ends.
 
     Attributes:
-        owner: the system that hosts the actor. The same reference with another owner is another actor.
+        owner: the actor system that hosts the actor. Equal references in two systems name two different actors.
         parent: the call, of any actor, whose method makes this call and waits for it.
-        caller: the call whose method makes this call, even if it does not wait for it.
-        size: the bytes of memory that the call holds.
+        caller: the call whose method makes this call, whether or not that method waits for it.
+        size: the bytes of memory that the call takes.
         deadline: the event loop's time at which the call expires.
         arguments: the arguments as JSON text, or as a tuple of immutable values.
-        id: the same for all attempts of the call; see `InvocationRequest`.
+        id: the call's id, which is the same for all attempts of the call; see `InvocationRequest`.
         attempt: says whether an earlier attempt may have run; see `InvocationRequest`.
-        hold: is awaited before each call that the method or its tasks make, until the actor's state is durable.
+        hold: a function that waits until the actor's state is durable. It is awaited before each call that this call's
+            method, or a task of that method, makes.
     """
 
     #: The prefix of the ids of the transactions that its method begins.
@@ -189,11 +190,13 @@ class ActorCall:
         self._cancels = 0
 
     def identify(self) -> str:
-        """Return the call's id. If it has none, first derive an id from the call whose method makes this call.
+        """Return the call's id. If the call has no id yet, first derive it from the id of the enclosing call.
 
-        So a method that runs again makes its calls under the same ids. A counter tells apart its calls to the same
-        method of the same actor. The result is empty if no enclosing call has an id either: then nobody can repeat
-        them.
+        The enclosing call is the call whose method makes this call. When that method runs again, its calls therefore
+        get the same ids again. If it calls the same method of the same actor several times, a counter in the id tells
+        these calls apart.
+
+        Return "" if no enclosing call has an id either. Such a call needs no id, because nobody can repeat it.
         """
         if self.id or self.caller is None:
             return self.id
@@ -275,7 +278,11 @@ class ActorCall:
             raise type(error)(f"{problem}: {error.message}", executed=executed, retryable=may_repeat) from error
 
     def circle(self) -> list[ActorCall] | None:
-        """Return the chain of calls by which the actor would wait for itself, ending with this call, or None."""
+        """Check whether this call would make its actor wait for itself. Return the calls of that cycle, or None.
+
+        The list begins with an unfinished call of the same actor, and ends with this call. Each call in the list waits
+        for the next.
+        """
         chain: list[ActorCall] = [self]
         ancestor = self.parent
         while ancestor is not None and not ancestor.is_over:
@@ -337,21 +344,24 @@ class ActorCall:
         return True
 
     def was_cut(self) -> bool:
-        """Return whether `cut` or `expire` has cancelled the call's task, and undo that cancellation.
+        """Return whether the call's task was cancelled only by `cut` or `expire`, which end a call early.
 
-        If this returns True, the caller should get the error in `ending`. It returns False if other code has cancelled
-        the task, too.
+        A cancellation by these methods is withdrawn with `Task.uncancel`. After True, raise the error in `ending`
+        instead of CancelledError. If other code has also cancelled the task, the result is False.
         """
         if self.ending is None or self.task is None:
             return False
         return self.task.uncancel() <= self._cancels
 
     def blames(self, error: BaseException) -> bool:
-        """Return whether the actor's code is to blame for an error that it raised.
+        """Return whether an exception that came out of the actor's method counts as a failure of the actor's code.
 
-        It is not to blame for the cancellation of this task, for KeyboardInterrupt, which is for the program, for
-        GeneratorExit, which closes coroutines, or for a caller that refused a value. It is to blame for SystemExit and
-        for a CancelledError that it raised itself.
+        All exceptions count, even SystemExit and a CancelledError that the method raised itself, except for these:
+
+        - the CancelledError of a real cancellation of the call's task;
+        - KeyboardInterrupt, which is meant for the whole program;
+        - GeneratorExit, with which Python closes a coroutine;
+        - the error with which the caller has refused a value of the method.
         """
         if error is self.refused or isinstance(error, KeyboardInterrupt | GeneratorExit):
             return False

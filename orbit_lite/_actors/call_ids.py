@@ -8,5 +8,8 @@ from collections.abc import Iterator
 
 
 def call_ids() -> Iterator[str]:
-    """Return an endless supply of globally unique call ids. `Repeats` knows their form."""
+    """Return an endless iterator of globally unique call ids: a random prefix, a hyphen and a counter.
+
+    The class `Repeats`, which recognises repeated calls, relies on this format.
+    """
     return map(f"{secrets.token_urlsafe(9)}-{{}}".format, itertools.count(1))

@@ -140,9 +140,13 @@ def definition_of(cls: object) -> ActorDefinition | None:
 
 
 def share_upgrades(definition: ActorDefinition, *, is_hosted: bool = False) -> None:
-    """Register an actor type's upgrades for its state and value classes, so they apply wherever those are saved.
+    """Attach an actor type's upgrade functions to the classes of its state and of its collections' values.
 
-    If this process has two versions of the type, the version that it hosts (`is_hosted`) counts.
+    The upgrades then also apply where objects of these classes are saved elsewhere.
+
+    Args:
+        is_hosted: this process hosts the type. If the process has two versions of the type, the upgrades of the hosted
+            version are used.
     """
     with suppress(Exception):  # an annotation may name a class that follows; registering reports what is wrong
         saved = [(definition.name, hint_of(definition.cls, "state"), definition.upgrades)]

@@ -632,7 +632,10 @@ class Dispatcher:
         return None if actor_type is None else actor_type.state is not None
 
     def _check_repeat(self, call: ActorCall) -> None:
-        """Raise InvocationFailed if a call that must not run twice is for an actor that saves no answers."""
+        """Refuse a call that must not run twice if its actor has no durable state. Raises InvocationFailed.
+
+        Such an actor saves no results of calls, so it cannot tell whether the call has already run.
+        """
         # For a scheduled call, which any actor may get twice, IF_DURABLE only says that an attempt was lost.
         if self._is_durable(call.reference) is False and not delivery_of(call.id):
             raise (refuse_repeat if call.attempt is _IF_DURABLE else refuse_key)(call.reference, call.method)
@@ -644,7 +647,10 @@ class Dispatcher:
 
     @property
     def transactions(self) -> Transactions:
-        """The transactions that begin here, and those that hold actors here. Raises ConfigurationError."""
+        """The manager of the transactions that this node coordinates, or that lock its actors.
+
+        Raises ConfigurationError if the node has no store, and therefore no transactions.
+        """
         if self._transactions is None:
             raise ConfigurationError(f"node {self.node_id} has no transactions: it keeps no records")
         return self._transactions

@@ -30,12 +30,18 @@ def keyed_id(key: str, method: str, arguments: str) -> str:
 
 
 def call_digest(method: str, arguments: str | bytes) -> str:
-    """Return the digest of a call's method and arguments, which follows the colon in the id from `keyed_id`."""
+    """Return a hash of a call's method name and JSON arguments.
+
+    The id of a call with an idempotency key ends with this hash; see `keyed_id`.
+    """
     return _digest(json.dumps([method, json.loads(arguments)], sort_keys=True))
 
 
 def origin_of(call_id: str) -> str:
-    """Return the prefix of a call's id that identifies the step or other accepted work behind it, or ""."""
+    """Return the part of a call's id that identifies the work behind the call, such as a workflow step.
+
+    That part is the 32 characters before a "/". Return "" if the id does not begin in that way.
+    """
     return call_id[:32] if call_id[32:33] == "/" else ""
 
 
@@ -51,11 +57,14 @@ def reservation_id(call_id: str) -> str | None:
 
 
 def read_method_note(text: str | None) -> tuple[str, str]:
-    """Parse the note `"method"stamp` that is saved beside an answer, or as a key reservation.
+    """Parse the note that is saved with a call's result, or with the reservation of its idempotency key.
+
+    The note is the method's name in double quotes, followed by a stamp: a text that says which classes wrote the
+    result.
 
     Returns:
-        The method's name, and the stamp that says which classes wrote the answer. Earlier releases have saved neither,
-        and then the name is empty and the stamp is `BLANK`.
+        The method's name and the stamp. Earlier releases saved no such note. For their data, the name is "" and the
+        stamp is `BLANK`.
     """
     method, _, stamp = text[1:].partition('"') if text and text[0] == '"' else ("", "", "")
     return method, stamp or BLANK

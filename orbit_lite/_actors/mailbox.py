@@ -132,9 +132,10 @@ class Mailbox:
         return self.state in (MailboxState.ACTIVATING, MailboxState.RETIRING)
 
     def admit(self, call: ActorCall) -> bool:
-        """Take a call. Return True if it has its turn, and `finish` must follow; False if it waits.
+        """Add a call. Return True if it may run at once, and then `finish` must follow. Return False if it must wait.
 
-        Raises OverloadedError, and changes nothing, when the mailbox is full. Accepted work may overfill it.
+        Raises OverloadedError, and changes nothing, when the mailbox is full. Calls that serve workflow steps or
+        scheduled calls are taken even then, because that work is already saved and must get done.
         """
         if self.state is IDLE:
             self.state = BUSY
@@ -204,9 +205,10 @@ class Mailbox:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether an older transaction waits for the transaction that has locked the actor.
+        """Whether a call of an older transaction waits for the actor while a younger transaction has it locked.
 
-        A new attempt of the same transaction also counts, if this node missed the end of the previous attempt.
+        It is also True if the waiting call belongs to a later attempt of the transaction that has the lock. That
+        happens when this node has missed the end of the earlier attempt.
         """
         holder = self.holder
         if holder is None or not self._waiting or self.runs_hook or holder.id.startswith(PROTECTED):

@@ -30,10 +30,14 @@ def give_values(instance: Any, method: str) -> None:
 
 
 class AsText:
-    """Wraps a user's handler or invoker, so that its method returns JSON text even if it was written to return values.
+    """Wraps a user's handler or invoker, so that one of its methods always returns JSON text.
 
-    The method's annotation tells what it returns: `Json` means values, and `JsonText` or `str` means text. Otherwise
-    its first result other than None decides. A stray value among texts is encoded, and changes no later reply.
+    Methods written for earlier releases return plain values, which this wrapper encodes. The method's return annotation
+    tells which kind it is: `Json` means values, and `JsonText` or `str` means text. Without such an annotation, the
+    method's first result other than None decides.
+
+    If a method that returns text returns a plain value for once, only that value is encoded. Its later results still
+    count as text.
     """
 
     def __init__(self, given: Any, method: str) -> None:

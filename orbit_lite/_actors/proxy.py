@@ -97,7 +97,10 @@ def have_same_caller(first: _HasCaller, second: _HasCaller) -> bool:
 
 
 def with_wrapped_caller(original: _HasCaller, wrap: Callable[[ActorCaller], Any]) -> _HasCaller:
-    """Return a copy of a proxy, a reference or a context, whose calls go through a wrapper of its caller."""
+    """Return a copy of a proxy, an `ActorRef` or an `ActorContext` that makes its calls through a wrapper.
+
+    `wrap` gets the node or client through which the original makes its calls, and returns the wrapper.
+    """
     duplicate = copy(original)
     duplicate._caller = wrap(original._caller)
     return duplicate
@@ -167,7 +170,10 @@ def _sender(method: Method, errors: Sequence[type[Exception]]) -> Callable[..., 
     is_plain = all(form is None or form.plain is not None for _, form in method.takes)
 
     def written(args: Sequence[Any], named: Mapping[str, Any]) -> Sequence[Json]:
-        """Return the arguments as JSON values. Plain arguments are not checked here, but on the actor's node."""
+        """Convert a call's arguments to a list of JSON values.
+
+        An argument whose annotated type is already plain JSON is passed through unchecked. The actor's node checks it.
+        """
         if named:
             args = by_position(method, args, named)
         if is_plain:

@@ -110,7 +110,12 @@ def saved_name(cls: type) -> tuple[str, str]:
 
 
 def _written(cls: type, key: str, value: object, attributes: dict[str, Any]) -> tuple[Any, str]:
-    """Return one value of an exception as JSON, and the name of its conversion, which is saved in `_FORMS`."""
+    """Convert one argument or attribute of an exception to JSON.
+
+    Returns:
+        The JSON value, and a name that says how it was converted. The name is sent under the key `_FORMS`, so that
+        the receiver can convert the value back.
+    """
     names = [f".{name}" for name, item in attributes.items() if name == key or (key.isdigit() and item is value)]
     for how in [*names, *(name for name, kind in _TYPES.items() if isinstance(value, kind)), ""]:
         with suppress(OrbitError):

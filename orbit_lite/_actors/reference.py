@@ -782,10 +782,13 @@ class ActorContext(ActorAccess):
         workflows.primitives.start_over(args, keywords)
 
     def patched(self, name: str) -> bool:
-        """In a workflow, choose between old and new code while runs are open.
+        """In a workflow, choose between old and new code, so that you can change a workflow that has unfinished runs.
 
-        Return False in a run that passed this line before you added the call of `patched`, and True in all other runs.
-        In a loop, each round is decided by itself. Later calls with the same name give the same answer as the first.
+        Return False in a run that had already passed this line before you added the call of `patched`. Return True in
+        all other runs.
+
+        In a loop, the result is False for the rounds that the run had already passed, and True for later rounds. If you
+        use the same name in several places, the later places get the answer of the first place.
         """
         return workflows.primitives.patched(name)
 

@@ -47,14 +47,15 @@ _HOOKS = ("on_activate", "on_deactivate")
 class ActorType(ActorDefinition):
     """An actor class as `@actor` has inspected it: its name, methods and options.
 
-    Registration reads the class's annotations and sets `state` and `make`. Any earlier, annotations might use names
-    that are not yet defined, and instances might need objects that do not yet exist.
+    `state` and `make` are set only when the class is registered with a node. `@actor` runs too early for that: the
+    class's annotations may use names that are not defined yet, and its constructor may need objects that do not exist
+    yet.
 
     Attributes:
         key: the only kind of key that its actors have; None allows any kind.
-        errors: the exceptions that keep their class on the way to the caller.
+        errors: the exception classes that reach the caller as they were raised.
         upgrades: functions that migrate older states.
-        state: how its state is saved; None if it has no state.
+        state: describes how the state is saved; None if the actor has no state.
         make: returns a new instance.
     """
 

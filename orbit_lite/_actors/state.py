@@ -59,18 +59,19 @@ class BadState(SerializationError):
 class StateType:
     """Describes how the states of one actor class are created, encoded and decoded.
 
-    The values of a collection are saved in the same way, with their own `name`, `upgrades_in` and `upgraded`.
+    The values of a durable collection are also described by a `StateType`. For them, the last three attributes differ
+    from their defaults.
 
     Attributes:
         cls: the class of the state.
-        new: returns the state of an actor without a record.
+        new: returns the state of an actor that was never saved.
         form: converts a state to JSON, or encodes a protobuf message.
         upgrades: functions that migrate older states, oldest first.
-        default: the bytes of a new state; None if they may differ from run to run.
-        is_init_constant: the actor has no `__init__`, which might give it any state.
+        default: the bytes of a new state; None if two new states may differ.
+        is_init_constant: the actor's class has no `__init__`, so all its instances begin with the same `state`.
         name: what error messages call the value.
-        upgrades_in: where error messages tell the user to put an upgrade.
-        upgraded: applies one upgrade to the saved fields; None for the usual way.
+        upgrades_in: the place in the user's code where error messages say to add an upgrade.
+        upgraded: a function that applies one upgrade to the saved fields; None to apply it as for an actor's state.
     """
 
     cls: type
@@ -145,8 +146,8 @@ class StateCodec:
             initial: the value that the actor's `__init__` has given to `state`, if any.
 
         Returns:
-            The state and its bytes. The bytes are None if another activation would get other values, so that the state
-            must be saved before anyone sees it.
+            The state and its encoded bytes. The bytes are None if the state has values that another activation might
+            not get again, such as a random default. Such a state must be saved before anyone sees it.
         """
         states, self._is_checking = self._type, False  # what was saved must open, and a default need not be valid
         if record is not None:
@@ -169,12 +170,13 @@ class StateCodec:
     def read(self, record: bytes | None) -> Any:
         """Decode a state from its saved bytes. For None, return a new state.
 
-        Once `begin` was called, a read serves to roll the state back. It then succeeds even if a validator now refuses
-        the state, for example a validator that looks at the clock.
+        After `begin`, this method is only called to roll the state back, and a rollback must not fail. So the read then
+        succeeds even if a validator of the class refuses the state. A validator that looks at the clock, for example,
+        may refuse a state that it accepted earlier.
 
         Raises:
             SerializationError: the bytes do not fit the class.
-            ClusterError: a newer class wrote them.
+            ClusterError: a newer version of the class wrote them.
         """
         states, form = self._type, self._type.form
         run = self._run = Run(STATE)
@@ -251,7 +253,10 @@ class StateCodec:
         return written
 
     def is_safe_from(self, method: Method) -> bool:
-        """Return whether the method certainly cannot change the state that was last written."""
+        """Return whether it is certain that a call of `method` will leave the actor's state as it was last encoded.
+
+        False means only that this cannot be proved.
+        """
         if self._snapshot is None or method.may_wait or not is_pure(method.function, self._snapshot.classes):
             return False
         self._is_read = True
@@ -292,9 +297,12 @@ class StateCodec:
         return with_stamp(pack(fields, len(self._type.upgrades), run), self._stamp)
 
     def _checked(self, form: Conversion, state: Any, written: bytes, last: bytes | None) -> bytes:
-        """Check that a state's bytes read back unchanged, and return the bytes to save. Raises BadState.
+        """Check that decoding and encoding `written` gives the same bytes again. Return the bytes to save.
 
-        If the state's constructors change fields on reading, encode it again in a form that keeps them from doing so.
+        The bytes differ if a constructor of the state's classes changes the fields that it gets. The state is then
+        encoded again with the flag `is_verbatim`, which makes each read undo such changes.
+
+        Raises BadState if the state cannot be read back unchanged.
         """
         other = StateCodec(self._type)
         other._stamp = self._stamp
@@ -338,9 +346,10 @@ def show_state(data: bytes, states: StateType | None) -> str:
 def state_type(
     actor: type, upgrades: Sequence[Upgrade] = (), given: Mapping[str, Any] | None = None
 ) -> StateType | None:
-    """Return the `StateType` for an actor class's `state`, or None if it has no state that is saved.
+    """Return the `StateType` for an actor class's `state`, or None if the class has no state that is saved.
 
-    A `state` that cannot be saved is treated as a plain attribute, with a warning.
+    The `state` may be of a type that cannot be saved. If the class may be using it as an ordinary attribute, for
+    example because it assigns `state` itself, this function warns and returns None.
 
     Args:
         actor: the actor's class.
@@ -348,7 +357,8 @@ def state_type(
         given: the arguments of the actor's constructor.
 
     Raises:
-        ConfigurationError: the state cannot be saved, and the class can only have meant it to be saved.
+        ConfigurationError: the state cannot be saved, although it is clearly meant to be, for example because it has
+            upgrades.
     """
     if not any("state" in annotations_of(base) for base in actor.__mro__):
         value = getattr(actor, "state", None)

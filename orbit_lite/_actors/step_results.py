@@ -21,7 +21,10 @@ _FLOAT: Final = {"float": True}
 
 
 def write_step_result(value: object, form: Form | None, name: str) -> str:
-    """Encode a step's result as a line of JSON, and a line of notes if it needs any. Raises SerializationError."""
+    """Encode a step's result as one line of JSON. Raises SerializationError.
+
+    If the result has details that JSON cannot hold, such as time zones or NaN, a second line describes them.
+    """
     written = value if form is None else form.dump(value, name, keeps_notes=True)
     try:
         text = render_json(written, name)
@@ -52,7 +55,15 @@ def _floats_as_texts(value: Any, name: str, depth: int) -> Any:
 
 
 def read_step_result(text: str, notes: str, form: Form | None, name: str, stamp: str) -> Any:
-    """Decode a step's result from the two lines of `write_step_result`. Raises SerializationError."""
+    """Decode a step's result that `write_step_result` has encoded. Raises SerializationError.
+
+    Args:
+        text: the first line of the encoding, which is the result as JSON.
+        notes: the second line, with the details that JSON cannot hold, such as time zones; "" if there is none.
+        form: converts JSON to the result's type; None for plain JSON.
+        name: what error messages call the result.
+        stamp: says which version of its classes wrote the result.
+    """
     value = parse_result(text)
     if not notes:
         return value if form is None else form.load(value, name, stamp=stamp)

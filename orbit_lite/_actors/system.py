@@ -282,9 +282,11 @@ class ActorSystem(Dispatcher):
     async def move(self, references: Sequence[AddressableReference]) -> int:
         """Deactivate actors after their running call or transaction, so that they can start on another node.
 
-        Waiting calls follow the actors. Return how many actors have left within a few seconds. An actor that stays busy
-        for longer is not counted, and leaves when it is free. New read-only calls are delayed only for these seconds,
-        because the running read-only call may be a long stream, or may wait for them.
+        The calls that wait for an actor follow it to its new node. This method waits a few seconds, and returns how
+        many actors have left by then. An actor that is still busy is not counted, and leaves once it is free.
+
+        During those seconds, new read-only calls must wait, so that the running read-only calls can come to an end.
+        Afterwards they may run again. The running call may be a long stream, or may itself be waiting for them.
         """
         moves = {}
         for reference in references:
@@ -329,7 +331,11 @@ class ActorSystem(Dispatcher):
         await _check_records(checked)
 
     async def _check_working(self) -> None:
-        """Deactivate each actor with running workflow steps whose record a node of another cluster has claimed."""
+        """Check the saved record of each actor whose workflow steps are running on this node.
+
+        A node of another cluster that uses the same database may have taken the actor over. If so, deactivate the actor
+        here.
+        """
         working = filter(self._workflows.is_working, self._cells.values())
         await _check_records([cell for cell in working if cell.durable is not None])
 
@@ -351,7 +357,11 @@ class ActorSystem(Dispatcher):
             await asyncio.sleep(0.002)
 
     async def _supersede(self, claims: Sequence[tuple[AddressableReference, int | None]]) -> None:
-        """End at once the activations that began before an operator's claims, given as (actor, epoch) pairs."""
+        """Deactivate at once the actors whose saved records an operator has taken over.
+
+        `claims` has pairs of an actor and the epoch (ownership number) that the operator got for its record. An
+        activation that began after the takeover continues. If the epoch is None, the activation ends in any case.
+        """
         for reference, epoch in claims:
             cell = self._cells.get(reference)
             if cell is not None:
@@ -366,7 +376,10 @@ class ActorSystem(Dispatcher):
         return await self._population.retire([*islice(resting, count)] or [*islice(places.idle, count)])
 
     async def leave(self, timeout: float) -> None:
-        """End all actors, each when its calls are done; wait at most `timeout` seconds. New calls restart them."""
+        """Deactivate each actor as soon as its calls are done, and wait at most `timeout` seconds for that.
+
+        The system keeps serving calls, so a new call activates its actor again.
+        """
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 while self._cells:
@@ -410,11 +423,14 @@ class ActorSystem(Dispatcher):
         return len(lost)
 
     async def _finish_steps(self, timeout: float, has_successors: bool) -> ActorsDrained:
-        """Before `drain`, begin no more steps, and wait for the running steps. Calls are still served.
+        """Stop starting workflow steps, and wait for the running steps to end. Call this before `drain`.
+
+        The node still serves calls meanwhile.
 
         Args:
-            timeout: the seconds that the running steps get.
-            has_successors: other nodes take over the actors whose runs would have to wait meanwhile.
+            timeout: the seconds to wait for the running steps.
+            has_successors: whether other nodes can take over this node's actors. If so, an actor whose runs would have
+                to wait for their next step is moved to another node.
         """
         workflows = self._workflows.load()
         workflows.begin_no_steps()
@@ -572,10 +588,13 @@ def _queue_class() -> type:
 
 
 def _host_queues(registry: ActorRegistry, batcher: Batcher) -> dict[type, Callable[[], object]]:
-    """Register the built-in actor type behind workflow queues, as soon as the registry has a queue.
+    """Register the built-in actor type that implements workflow queues, now or once the registry gets a queue.
 
-    Return the factories of that type's instances, for `Hooks.makers`. A registry may serve several actor systems, so it
-    keeps no batcher: each system's factory passes that system's batcher to the instances.
+    Each queue actor needs the `batcher` of its own actor system. The registry cannot supply it, because several systems
+    may share one registry. So each system creates its queue actors with a factory of its own.
+
+    Returns:
+        A dict for `Hooks.makers`. When the type is registered, the dict gets that factory under the type's class.
     """
     watchers = registry._catalog.watchers
     queues = registry._workflows.queues

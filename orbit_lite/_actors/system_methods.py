@@ -23,9 +23,12 @@ class SystemMethods:
     stopping: tuple[str, ...] = ()
 
     def only_waits(self, method: str) -> bool:
-        """Return whether a method only waits for the end of saved work, such as a workflow's run."""
+        """Return whether the method with this name does nothing but wait for a workflow run, or the like, to end."""
         return method.endswith(self.waiting)
 
     def serves_accepted_work(self, method: str) -> bool:
-        """Return whether a method drives, awaits or stops work that is already saved. A full mailbox must take it."""
+        """Return whether the method with this name continues, awaits or stops work that is saved, such as a run.
+
+        A call of such a method adds no new work, so even a full mailbox must take it.
+        """
         return method in self.driving or method.endswith(self.waiting + self.stopping)

@@ -48,10 +48,12 @@ def is_accepted_work() -> bool:
 
 
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
-    """Return whether the sending node has added `SPARE` seconds to a call's time limit.
+    """Return whether the sender of a call has added `SPARE` seconds (a day) to its time limit.
 
-    An inherited deadline may have cut some of them off, so any limit above half of `SPARE` counts. Only calls of
-    transactions, steps and scheduled calls get this extra time.
+    A sender does that so that it can enforce and extend the true limit itself. It does so only for the calls of
+    transactions, steps and scheduled calls.
+
+    The deadline of an enclosing call may have shortened the limit again. So any limit above half of `SPARE` counts.
     """
     return timeout > SPARE / 2 and (request.transaction is not None or is_from_accepted_work(request.call_id))
 
@@ -90,14 +92,15 @@ class Detector(NamedTuple):
 
 
 class Waits:
-    """Watches the calls of one attempt at a step or scheduled call, and extends its time limits while they wait.
+    """Keeps one attempt at a step or a scheduled call from timing out while its actor calls wait in queues.
 
-    `close` must follow.
+    It watches the calls that the attempt makes, and adds their waiting time to the time limits. Call `close` when the
+    attempt ends.
 
     Args:
-        actor_type: the type to whose backlog the attempt belongs while it waits.
-        limit: the attempt's own time limit, if any.
-        seconds: the length of that limit.
+        actor_type: while the attempt waits, it counts as part of the backlog of this actor type.
+        limit: the timeout of the attempt itself, if it has one.
+        seconds: the length of that timeout.
     """
 
     __slots__ = (
@@ -143,7 +146,11 @@ class Waits:
                 self._look_sooner(detector, self._timer, now)
 
     async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
-        """Send a call to another node with a very long time limit, and enforce the true, extendable limit here."""
+        """Send a call to another node, and enforce the call's time limit on this node.
+
+        This node may have to extend the limit of a watched call, but cannot change a limit that it has sent. So such a
+        call is sent with `SPARE` extra seconds.
+        """
         limit = asyncio.timeout(timeout if call in self.calls else None)
         if call in self.calls:
             self.calls[call] = limit
@@ -157,7 +164,11 @@ class Waits:
             raise TimeoutError(f"{call} ran out of time on node {call.away}", executed=Executed.MAYBE) from None
 
     def _look_sooner(self, detector: Detector, timer: asyncio.TimerHandle, now: float) -> None:
-        """Bring the next check for waiting calls forward, so that it comes before a nested call's time limit ends."""
+        """Move the next check for waiting calls to an earlier time, if it is more than one check interval away.
+
+        The interval shrinks when a call with a short time limit is watched. That call must be checked before it times
+        out.
+        """
         if timer.when() > now + self._pause:
             timer.cancel()
             self._look_later(detector, now)

@@ -121,5 +121,8 @@ class AtOnce:
 
 @types.coroutine
 def _run(method: Any, results: list[object]) -> Generator[Any, Any, None]:
-    """Run a coroutine, and append its result to `results`. That is faster than catching a StopIteration."""
+    """Wrap the coroutine `method` in a generator that runs it, and appends its result to `results`.
+
+    Getting the result in this way is faster than catching the coroutine's StopIteration.
+    """
     results.append((yield from method))

@@ -76,9 +76,10 @@ class Hooks(NamedTuple):
 
 @dataclass(eq=False, repr=False, slots=True)
 class Surroundings:
-    """The services and settings that all cells of one actor system share.
+    """The services and settings that all actors of one actor system share.
 
-    The layers above `calls` get this object instead of the system itself.
+    Each actor's `Cell` refers to this object. Code that builds on the package `calls` gets this object instead of the
+    whole actor system.
     """
 
     node_id: NodeId
@@ -106,7 +107,11 @@ class Surroundings:
 
     @property
     def max_accepted(self) -> int:
-        """The most steps or scheduled calls of one kind that may run at once, leaving room for the calls they make."""
+        """The limit on how many workflow steps, or scheduled calls, of one kind may run at once.
+
+        It is a fraction of the node's limits on actors and on call memory. The rest stays free for the actor calls
+        that this work makes.
+        """
         return max(1, min(self.places.limit // 4, self.config.call_memory_bytes // (8 * CALL_SIZE)))
 
 
@@ -297,10 +302,11 @@ class Cell:
         return is_ours
 
     def is_locked_by(self, transaction: TransactionContext) -> bool:
-        """Return whether the node's table of locks knows that the transaction has locked this actor.
+        """Return whether the node's table of locks lists this actor as locked by the transaction.
 
-        The table lacks the lock if the transaction's only call stopped waiting just as it got its turn. Then nothing
-        else would unlock the actor.
+        The actor's mailbox may count as locked although the table has no such entry. That happens if the transaction's
+        only call is given its turn, but stops waiting at the same moment. The cell must then unlock the actor itself,
+        because nothing else would.
         """
         is_locked = self.shared.hooks.is_locked
         return is_locked is not None and is_locked(self, transaction)

@@ -18,7 +18,11 @@ _SECONDS, _CALLS = 0.002, 256
 
 
 class Fairness:
-    """Makes callers yield to the event loop when local calls have filled its current round."""
+    """Keeps a series of calls of local actors from blocking the event loop.
+
+    Such calls may finish without ever suspending. So this class makes a caller yield when one iteration of the loop
+    has run too many calls, or has lasted too long.
+    """
 
     __slots__ = ("_calls", "_context", "_since")
 
@@ -40,7 +44,10 @@ class Fairness:
         self._calls = 0
 
     async def after(self, call: Awaitable[_Result], loop: asyncio.AbstractEventLoop) -> _Result:
-        """Await a call, then yield to the event loop if this round has had too many calls or lasted too long."""
+        """Await a call, and return its result.
+
+        Afterwards, yield to the event loop if its current iteration has run too many calls, or has lasted too long.
+        """
         try:
             result = await call
         except Exception:

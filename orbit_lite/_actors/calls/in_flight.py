@@ -42,11 +42,13 @@ class Forwarded:
 class InFlight:
     """The calls that run or wait on one node, with their deadlines and their memory.
 
-    Large calls leave room for small ones, so that a sender of many large calls cannot starve others: a call takes at
-    most half of the free memory, and parsed arguments leave an eighth of all memory free.
+    Two rules keep room for small calls, so that a sender of many large calls cannot starve other senders:
+
+    - A new call may take at most half of the memory that is still free.
+    - A call needs more memory once its arguments are parsed. That growth must leave an eighth of all memory free.
 
     Args:
-        memory: the bytes that all calls may hold together.
+        memory: the bytes that all calls may take together.
     """
 
     def __init__(self, memory: int) -> None:
@@ -68,12 +70,12 @@ class InFlight:
         return iter(list(self._calls))
 
     def add(self, call: ActorCall, is_begun: bool = False) -> None:
-        """Add a call; `remove` must follow. Raises OverloadedError when all calls together hold too much memory.
+        """Start to track a call; `remove` must follow. Raises OverloadedError if too little memory is free for it.
 
         Args:
             call: the new call.
-            is_begun: it belongs to a running step or scheduled call, which frees its memory only by going on. So it
-                may exceed the limit.
+            is_begun: the call comes from a step or a scheduled call that is already running. Such a call may exceed the
+                memory limit, because that work must finish before it can free the memory that it has taken.
         """
         size = call.size + CALL_SIZE
         if size * 2 > self._memory - self._held and not (is_begun and size * 2 <= self._memory):
@@ -107,7 +109,10 @@ class InFlight:
             self._wake_if_quiet()
 
     def add_forwarded(self, id: str, node_id: NodeId) -> Forwarded | None:
-        """Track a short call that is only forwarded; `remove_forwarded` must follow. Return None if memory is full."""
+        """Start to track a small call that this node only forwards to the node `node_id`.
+
+        Return an entry, which must later be passed to `remove_forwarded`. Return None if the memory for calls is full.
+        """
         if self._memory - self._held < 2 * CALL_SIZE:
             return None
         self._held += CALL_SIZE
@@ -121,7 +126,10 @@ class InFlight:
         del self._away[call]
 
     def take_back(self, call: ActorCall) -> None:
-        """Enforce a call's deadline on this node again, because another node did not run it or the deadline changed."""
+        """Make this node enforce a call's current deadline.
+
+        Call this when a forwarded call has come back without having run, or when a call's deadline has changed.
+        """
         self._away.pop(call, None)
         call.away = None
         self._calls[call] = None

@@ -139,9 +139,10 @@ class Lifecycle:
             self._close(_leaving())
 
     def _claimed(self) -> Life | None:
-        """Return the actor's saved record if it was already claimed while the actor was placed on this node.
+        """Return the actor's saved record if this node has loaded it ahead of the activation, or else None.
 
-        Return None if it was not, if that record is outdated, or if the actor's type has indexes.
+        A node may claim the record (load it and become its only writer) while the actor is still being placed on the
+        node. The result is also None if that copy is outdated, or if the actor's type has indexes.
         """
         if self.is_outdated or self._shared.hooks.index_keys(self._type.name, None) is not None:
             return None
@@ -292,9 +293,11 @@ class Lifecycle:
             self.reactivate()
 
     def supersede(self, epoch: int | None) -> None:
-        """End the activation if an operator has claimed the actor's record since the activation began.
+        """End the activation if an operator has taken over the actor's saved record since the activation began.
 
-        `epoch` is the epoch of the operator's claim. With None, the activation ends in any case.
+        Args:
+            epoch: the epoch (ownership number) that the operator got for the record. An activation with a lower epoch
+                ends. With None, the activation ends in any case.
         """
         if self._cell.durable is None:
             self.is_outdated = True  # the answer to its claim may be on its way
@@ -375,10 +378,12 @@ class Lifecycle:
         """Deactivate the actor if it is idle.
 
         Args:
-            has_no_work: no higher layer has work under way that must end first. Then no task may be needed.
+            has_no_work: the caller knows that the actor has no other work, such as workflow steps, that must end first.
+                The deactivation may then finish at once, without a task.
 
         Returns:
-            The task that deactivates the actor, or None if that is done already or the actor is not idle.
+            The task that deactivates the actor. None if the deactivation has finished already, or if the actor is not
+            idle.
         """
         return self._wind_up(has_no_work=has_no_work) if self._mailbox.retire() else None
 

@@ -52,14 +52,14 @@ class Locator:
         self._ownership = population.shared.ownership
 
     async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
-        """Return the cell in which the call runs, opened if necessary, or the node to forward the call to.
+        """Return the local cell in which the call runs, opened if necessary, or the node to forward the call to.
 
         Args:
-            call: the call to place.
-            forwards: how often it was forwarded before.
-            is_own: it began on this node. If not, its caller is left time to ask another node, since this node may be
-                cut off from the others.
-            is_retry: this node has tried to place it before, so the known home may be outdated.
+            call: the call.
+            forwards: how often the call was forwarded before.
+            is_own: the call began on this node. Any other call may spend only half of its time on this search. This
+                node may be cut off from the cluster, and the caller then needs the rest to ask another node.
+            is_retry: this node has searched for the call's actor before, so the cached location may be outdated.
         """
         check_names(call.reference, call.method)
         if (actor_type := self._shared.find_type(call.reference.addressable_type)) is not None:
@@ -96,9 +96,10 @@ class Locator:
                 self._ownership.drop_claim(call.reference)
 
     def _claim_early(self, call: ActorCall, actor_type: ActorDefinition | None) -> bool:
-        """Start to claim a durable actor's saved record early, while the actor is still being placed on this node.
+        """Start to claim a durable actor's saved record: to load it, and to make this node its only writer.
 
-        Return whether a claim was started.
+        This saves time, because it runs while the cluster is still assigning the actor to this node. Return whether a
+        claim was started.
         """
         if actor_type is None or actor_type.state is None:
             return False

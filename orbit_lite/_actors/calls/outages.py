@@ -53,13 +53,16 @@ def had_outage(database: Database | None, seconds: float) -> bool:
 
 
 def note_failure(database: Database | None, error: BaseException, began: float, *, has_met: bool = False) -> None:
-    """If an outage of the database has caused a request to fail, note that on its error and on the running call.
+    """Check whether an outage of the database has made a request fail, and if so, record that.
+
+    The outage is recorded on the error, on the actor call that made the request, and on the step or scheduled call
+    that is running. So they can tell an outage from a failure of the program.
 
     Args:
         database: the node's database, if it has one.
-        error: what the request has raised, which may be its cancellation.
+        error: the exception of the request, which may be a CancelledError.
         began: the `time.monotonic` of the request's start.
-        has_met: the method that served the request has met an outage.
+        has_met: an outage is already known to have affected the method that served the request.
     """
     waits = current_waits.get()
     if waits is not None and not is_answer(error):

@@ -70,10 +70,11 @@ def _names_by_position(function: Callable[..., Any], count: int) -> Names:
 def name_arguments(
     function: Callable[..., Any], args: Sequence[object], keywords: Mapping[str, object], *, fills_gaps: bool
 ) -> tuple[list[object], Names]:
-    """Return a call's arguments as one list of values, and the names to save with them.
+    """Return a call's arguments as one list of values, and the parameter names to save with these values.
 
     Args:
-        fills_gaps: if the call skips a parameter, add the defaults, so that releases up to 0.4.0 can read the values.
+        fills_gaps: if the call skips a parameter and passes a later one by keyword, insert the defaults of the
+            parameters that are left out. All values then have their positions, so releases up to 0.4.0 can read them.
 
     Raises:
         TypeError: the arguments do not fit the function's signature.
@@ -108,15 +109,16 @@ def _bare(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Binding:
-    """The assignment of a list of saved arguments to the parameters of a method.
+    """Says which parameter of a method gets which value from a list of saved arguments.
 
     Attributes:
-        method: the method, with its converters in the order of the values, for `take` and `stamps`.
-        names: the names that were saved with the values.
-        places: the parameter of each value, or None for a value without a parameter.
-        left_out: the parameters that get no value, without `*args` and `**kwargs`.
-        is_in_order: each value goes to its own position.
-        unplaced: the name of the first value that needs a parameter and has none.
+        method: a version of the method whose argument converters are in the order of the values. `Method.take` and
+            `Method.stamps` need that order.
+        names: the parameter names that were saved with the values.
+        places: for each value its parameter, or None if it has none.
+        left_out: the parameters that get no value, not counting `*args` and `**kwargs`.
+        is_in_order: the first value goes to the first parameter, the second value to the second, and so on.
+        unplaced: the name of the first value that needs a parameter, but fits none.
     """
 
     method: Method

@@ -86,7 +86,10 @@ class Population:
         return cell
 
     async def slow_down(self, call: ActorCall) -> bool:
-        """Wait until the node admits a new actor, if it is crowded. Return whether it waited."""
+        """Delay a call that would activate an actor, if the node has so many actors that it takes new ones slowly.
+
+        Return whether the call was delayed. Raises OverloadedError if the delay would pass the call's deadline.
+        """
         now = asyncio.get_running_loop().time()
         delay = self._places.delay(len(self.cells), now, call.deadline)
         if delay is None:
@@ -173,7 +176,11 @@ class Population:
         return retired
 
     async def retire_all(self) -> int:
-        """Deactivate until no actor is left: hooks may call other actors, which activates them."""
+        """Deactivate all actors of the node, and return how many were deactivated.
+
+        An `on_deactivate` hook may call other actors, which activates them again. So this takes several rounds, and
+        logs an error if actors are still left after the last round.
+        """
         deactivated = 0
         for _ in range(_LAST_ROUNDS):
             for cell in list(self.cells.values()):

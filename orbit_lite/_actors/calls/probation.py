@@ -56,12 +56,15 @@ _KEPT = 100
 
 
 class _AttemptRecord(NamedTuple):
-    """The address of an entry in the store that says that an attempt of a suspect call has begun or ended.
+    """Identifies an attempt record: a saved note that an attempt of a call has begun or ended.
+
+    Only calls that are suspected of crashing nodes save such records.
 
     Attributes:
-        key: identifies the call. It is the same for all its attempts.
-        number: the position of this entry among the entries of the call.
-        begun: the log index at which the entry was found missing; see `ChangeSet`.
+        key: identifies the call. It is the same for all attempts of the call.
+        number: the position of this record among the call's records.
+        begun: the log index at which this node found that the record did not exist yet. It becomes `ChangeSet.begun` of
+            the commit that saves the record.
     """
 
     key: str
@@ -70,20 +73,24 @@ class _AttemptRecord(NamedTuple):
 
     @property
     def id(self) -> str:
-        """The id of the transaction without changes whose result holds the record's content."""
+        """The transaction id under which the record is saved.
+
+        The record is stored as the result of a transaction that changes no actor.
+        """
         return f"~{self.key}/{self.number}"
 
 
 class Probation:
     """Watches the retried calls of one actor system, and refuses a call that has crashed or blocked a node.
 
-    Call `load` first.
+    Call `load` before any other method.
 
     Args:
         node_id: this node.
-        records: the store for the attempt records.
-        ask: returns what `verdict` says on another node, or raises OrbitError.
-        path: the file that names the running calls. With None, a restart forgets everything.
+        records: the store in which each watched attempt records its start and its end.
+        ask: asks another node whether an attempt has harmed that node; see `verdict`. It may raise OrbitError.
+        path: a file that names the watched calls while they run, so that they can be blamed after a crash. With None,
+            the node knows nothing of them after a restart.
     """
 
     def __init__(
@@ -125,10 +132,12 @@ class Probation:
         self._incarnations, self._guilty = [*incarnations[-_KEPT:], self._incarnation], [*guilty]
 
     def evidence(self) -> tuple[list[str], list[str]]:
-        """Return the crash history that the node's next process must get if this process ends now.
+        """Return what the node's next process must know about crashes, in case this process ends now.
 
-        That is the ids of the node's incarnations (process starts), and the ids of the calls to blame, which include
-        the watched calls that run now.
+        Returns:
+            Two lists. The first has an id for each known start of the node's process. The second has the ids of the
+            call attempts that are blamed for harming the node. It includes the watched attempts that are running now,
+            because a crash at this moment would be blamed on them.
         """
         return self._incarnations, [*self._guilty[-_KEPT:], *list(self._running.values())]
 
@@ -143,9 +152,13 @@ class Probation:
                 file.write(line.encode())
 
     def verdict(self, incarnation: str, record_id: str) -> bool | None:
-        """Return whether a call's attempt has crashed an incarnation (process) of this node, or cost it its lease.
+        """Return whether an attempt of a call has crashed a process of this node, or has made it lose its lease.
 
-        Return None if the incarnation is unknown here.
+        Return None if this node does not know that process.
+
+        Args:
+            incarnation: the id of the process in which the attempt ran.
+            record_id: the id of the record that the attempt saved before it ran.
         """
         return record_id in self._guilty if incarnation in self._incarnations else None
 
@@ -169,7 +182,10 @@ class Probation:
     # ------------------------------------------------------------ before an attempt
 
     def is_due(self, call: ActorCall, cell: Cell) -> bool:
-        """Return whether a retried call must be watched as the possible cause of a crash; then `admit` comes first."""
+        """Return whether a retried call must be watched, because an earlier attempt may have crashed a node.
+
+        If so, the caller must call `admit` before it runs the call.
+        """
         if cell.shared.hooks.system_methods.only_waits(call.method):  # through any number of failures
             return False
         if call.transaction is not None:  # a transaction that has lost the actor's node finds it newly activated
@@ -243,9 +259,9 @@ class Probation:
     async def _objection(
         self, call: ActorCall, last: dict[str, str], record_id: str, incarnations: dict[str, bool]
     ) -> str:
-        """Return why a call must not run again, or "" if it may run.
+        """Decide about a call whose last attempt may have crashed its node. Return why it is refused, or "".
 
-        The call's last attempt has recorded its start, but no harmless end, so it may have crashed its node.
+        That attempt is suspect because the store has a record of its start, but no record that it ended without harm.
         """
         if await self._is_answered(call):
             return ""

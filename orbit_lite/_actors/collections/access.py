@@ -61,11 +61,12 @@ class Access:
         self._is_admitted = True
 
     def admit(self) -> bytes:
-        """Decide whether the running code sees the collection's unsaved changes, and return the collection's header.
+        """Decide whether the running code may see the collection's unsaved changes, and return the header it sees.
 
-        The header includes the unsaved changes only if the code sees them.
+        Code that may change the actor sees the unsaved changes, also in the collection's header. Other code sees only
+        what is saved. The decision is valid until the code's next `await`.
 
-        The decision holds until the code's next `await`. Raises BadState if the header does not fit the declaration.
+        Raises BadState if the header does not fit the collection's declaration.
         """
         self._is_admitted = self._turns is None or self._turns.admit()
         header = self._buffer.header(self._space, with_pending=self._is_admitted)
@@ -130,10 +131,12 @@ class Access:
         self._rows.write(self._space, change, values, dropped)
 
     def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
-        """Tell the running task's unfinished loops over this dict which keys it uses, so they can detect added keys.
+        """Record which keys the running task uses while it is inside a loop over this dict.
+
+        The loop later checks this record, to detect that its body has added a key.
 
         Args:
-            usage: the turn's record of open loops, if any.
+            usage: the object that lists the unfinished loops of the actor's running method, if any.
             keys: the keys that the task is about to change, or has just read.
             found: the row's bytes, if the task has just read the row.
         """
@@ -177,9 +180,10 @@ class Access:
             page = await self._read(GetRows, [key])
 
     async def get_several(self, keys: Sequence[bytes]) -> dict[bytes, bytes | None]:
-        """Read the bytes of several rows with one read of the store. A row that does not exist maps to None.
+        """Read several rows with one read of the store, and return their bytes by key; None for a missing row.
 
-        The result omits the keys that this read did not cover, which may be all of them.
+        The result may lack some of the keys, and the caller must then read those again. One read returns at most one
+        page of rows. The result is empty if that page is already out of date when it arrives.
         """
         page = await self._read(GetRows, keys[:PAGE_ITEMS])
         with self._buffer.lock:
@@ -244,7 +248,10 @@ class Access:
                     await self._check_loop(writes, start, end, page)
 
     async def _check_loop(self, writes: Writes, start: bytes, end: bytes, page: RowPage | None) -> None:
-        """Raise Misuse if the body of a loop has added a key with start <= key < end, which the loop would reach."""
+        """Raise Misuse if the body of a loop over this dict has added a key that the same loop would now reach.
+
+        Only the keys with start <= key < end are checked.
+        """
         before: dict[bytes, object] = {}
         while writes.next is not None:
             before |= {key: data for key, data in writes.before.items() if start <= key < end and key not in before}
@@ -332,10 +339,12 @@ class Access:
         return tracked, written is not None
 
     def _save_defaults(self, tracked: Tracked, reader: Turn | None) -> bool:
-        """Save a row that got a default value or an upgrade when it was read, since another read might differ.
+        """Write a row back, because decoding it has filled in a default value or applied an upgrade.
+
+        Otherwise the next read would repeat that work, and might get a different value.
 
         Args:
-            reader: the read-only turn of the running code, if any.
+            reader: the turn of the read-only method that has read the row; None for any other code.
 
         Returns:
             False if the row cannot be written now.
@@ -364,9 +373,10 @@ class Access:
 
 
 def _spans(page: RowPage, key: bytes) -> bool:
-    """Return whether a page of stored rows reaches as far as a key that the scan has yet to pass.
+    """Return whether a key lies in the range of keys that a page of a scan covers.
 
-    If it does, and the page lacks the key, then the store has no such row.
+    The key must not come before the scan's current position. If the page covers the key but has no row with it, the
+    store has no such row.
     """
     return not page.has_more or (key < page.rows[0][0]) != (key < page.rows[-1][0])
 

@@ -54,10 +54,11 @@ class Collection(Declarable):
         return bound
 
     def _for_reading(self) -> Self:
-        """Return a copy of this bound collection for a read to keep while it runs.
+        """Return a copy of this collection object, which a read uses instead of the original while it runs.
 
-        A traceback or an abandoned loop may keep the copy alive. That must not look like a program that still holds the
-        collection and expects its old items; see `_check_swap`.
+        When a program assigns to the collection's attribute, a remaining reference to the original object suggests that
+        the program still expects the old items; see `_check_swap`. A traceback or an abandoned loop may keep a read
+        alive. With the copy, such a read does not count as a reference to the original.
         """
         twin, self._is_used = object.__new__(type(self)), True
         twin.__dict__.update(self.__dict__)

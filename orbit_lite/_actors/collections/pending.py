@@ -114,9 +114,10 @@ for _name in _OPERATORS:
 
 
 class Read(Pending[_T]):
-    """An awaitable read of one value from a collection. The turn fails if the read is dropped without `await`.
+    """An awaitable read of one value from a collection.
 
-    That catches mistakes such as `d.get(key) is None`, which no object can refuse.
+    If the program never awaits the read, the actor's method call fails. That catches mistakes such as
+    `d.get(key) is None`, where this object cannot raise an error itself, because `is` calls none of its methods.
     """
 
     __slots__ = ("__weakref__", "_notes", "_token")

@@ -94,14 +94,19 @@ def shortened(key: bytes) -> bytes:
 class Indexes:
     """The indexes of one actor class's state. It computes the keys of saved states in these indexes.
 
+    An actor's keys may depend on the upgrade functions that migrate its saved state. Those functions can change with a
+    deploy, so each node checks such keys when it starts. Two internal indexes let it skip most of that work.
+
     The constructor raises ConfigurationError if a field with `Indexed` or `Unique` cannot be indexed.
 
     Attributes:
         annotations: the annotations of all fields of the state, by name.
         fields: the fields that have an index.
         upgrades: the actor's own upgrades, or else the upgrades that other actors declare for the state's class.
-        version_index: the name of the index of the actors whose keys need no check, or "" if no actor needs a check.
-        origin: the name of the index that records which upgrades gave an actor its keys, or "" if it is not needed.
+        version_index: the name of the internal index that lists the actors whose keys need no such check. It is "" if
+            no actor of this type can need the check.
+        origin: the name of the internal index that records which upgrade code has computed an actor's keys. It is "" if
+            that index is not needed.
     """
 
     def __init__(self, actor: type, states: StateType) -> None:
@@ -145,9 +150,11 @@ class Indexes:
             raise InvalidQuery(f"{owner}.{name} cannot be compared: {error.message}") from error
 
     def keys_in(self, record: bytes, fields: Sequence[Field]) -> list[bytes]:
-        """Return the keys of these fields in a saved state, even if its other fields no longer load.
+        """Return the index keys of `fields` for a saved state. This works even if other fields cannot be decoded.
 
-        Raises BadState, or ClusterError if a newer class has written it.
+        Raises:
+            BadState: one of `fields` cannot be decoded, or its value has no index key.
+            ClusterError: a newer version of the class has written the state.
         """
         try:
             state = self.states.load(record)
@@ -172,9 +179,9 @@ class Indexes:
         return [IndexKey(field.index, shortened(key)) for field, key in zip(self.fields, keys, strict=True)]
 
     def is_upgraded(self, record: bytes) -> bool:
-        """Return whether all upgrade functions of today's class were already applied to a saved state.
+        """Return whether a saved state is up to date: all upgrade functions of the current class were applied to it.
 
-        Pass only a state that can be decoded.
+        The caller must already know that `record` can be decoded.
         """
         _, done = unpack(record, run := Run(STATE))
         if self.states.upgrades:

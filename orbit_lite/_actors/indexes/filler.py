@@ -41,11 +41,13 @@ _MOST_DUPLICATES = 100
 class Filler:
     """Adds the saved actors of one type to the indexes that they are missing from. `run` is its background task.
 
+    After a start, it also checks the keys of the actors whose saved states may need an upgrade. Those are the actors
+    that the *version index*, an internal index, does not list.
+
     Attributes:
         lacked: the fields whose index was not complete at the last check.
-        problem: why the last pass has left actors out, or "".
-        unchecked: a list with the name of the version index, until this node has checked the keys of the actors outside
-            that index; then empty.
+        problem: why the last pass over the actors has left some of them out, or "".
+        unchecked: a list that holds the name of the version index until that check has succeeded, and is then empty.
     """
 
     def __init__(self, records: Records, actor_type: str, indexes: Indexes) -> None:
@@ -105,7 +107,11 @@ class Filler:
         return self.lacked
 
     async def _has_same_origin(self) -> bool:
-        """Return whether all index keys of upgraded states were certainly computed by this node's upgrade code."""
+        """Return whether it is certain that the stored index keys agree with this node's upgrade functions.
+
+        If a saved state had to be upgraded to compute its keys, a hash of the upgrade code is stored with the keys.
+        The result is True only if all stored hashes equal the hash of this node's code.
+        """
         origin, code = self.indexes.origin, fingerprint(self.indexes.upgrades, self.indexes.version_index)
         if not origin or code is None:
             return False
@@ -130,13 +136,14 @@ class Filler:
         self.problem = problem
 
     async def _pass(self, unchecked: list[str]) -> bool:
-        """Make one pass over the actors that are missing from an index, and give them their keys.
+        """Go once through the actors that are missing from an index, and commit their keys.
 
         Args:
-            unchecked: the name of the version index, to also check the actors outside it; or an empty list.
+            unchecked: an empty list, or the name of the version index, which lists the actors whose states need no
+                upgrade. With that name, the keys of all other actors are checked, too.
 
         Returns:
-            Whether this node, or apparently another node, has made progress.
+            Whether the filling has made progress, either by this node or, as far as it can see, by another node.
         """
         for field in self.lacked:
             if field not in self._filling:
@@ -169,7 +176,8 @@ class Filler:
         """Compute and commit the index keys of one saved actor.
 
         Returns:
-            Why the actor still lacks some keys, or ""; and whether the keys that it has now are correct.
+            Two values. The first says why some keys could not be computed, or is "". The second says whether all keys
+            that the store now has for the actor are correct; a missing key does not count as incorrect.
         """
         indexes, record = self.indexes, committed_state(saved.state) or b""
         held = {key.name: key.key for key in saved.index_keys if not key.is_reserved}
@@ -200,7 +208,12 @@ class Filler:
         return True
 
     def _keys(self, actor: AddressableReference, record: bytes) -> tuple[dict[str, bytes | None], str]:
-        """Compute the keys of a saved state. Return them by index name, and why some are missing, or ""."""
+        """Compute the index keys of a saved state.
+
+        Returns:
+            The keys by index name, and a message that says why some keys could not be computed. The message is "" if
+            all were computed.
+        """
         indexes, keys, problem = self.indexes, dict[str, bytes | None](), ""
         if indexes.origin:
             keys[indexes.origin] = self._code or b"unknown"
@@ -278,12 +291,14 @@ class ActorKeys:
         return self.with_version_index(keys)
 
     def with_version_index(self, keys: Sequence[IndexKey]) -> Sequence[IndexKey]:
-        """Return a commit's index keys, with the keys added that show that the actor's state needs no upgrade.
+        """Return a commit's index keys, plus the entries that say that the saved state needs no upgrade.
 
-        The *version index* lists the actors whose keys need no check for upgrades.
+        These entries put the actor into the *version index*. The keys of actors outside that index may come from old
+        upgrade code, so each node checks them when it starts.
 
-        Until this node has checked the actors outside the version index, a commit that takes a unique value also takes
-        a unique key in the version index. The store refuses that key while there are such actors.
+        Until this node has finished that check, it cannot be sure that a unique value is free. So a commit that takes
+        a unique value also gets a unique key in the version index. The store refuses such a key, and with it the
+        commit, as long as any actor is outside the version index.
         """
         if not (version_index := self._indexes.version_index) or not keys:
             return keys
@@ -306,6 +321,9 @@ class ActorKeys:
         self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
 
     def note_refusal(self) -> None:
-        """Wake the filler after a change was rolled back, since an incomplete unique index may be the reason."""
+        """Handle a change that was rolled back: if the type has a unique index, wake the task that fills indexes.
+
+        The store may have refused the change because that index still lacks some actors.
+        """
         if self._indexes.has_unique:
             self.filler.wake()

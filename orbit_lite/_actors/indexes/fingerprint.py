@@ -18,9 +18,11 @@ from orbit_lite.fast import IS_KNOWN_PYTHON
 
 
 def fingerprint(*things: object) -> bytes | None:
-    """Return a hash of plain data and of functions, with their bytecode and all values that they refer to.
+    """Return a hash of plain data and of functions, which changes whenever their behaviour may have changed.
 
-    Return None if a function can reach anything else, such as a clock, or if this version of Python is unknown.
+    The hash of a function covers its bytecode and all values that it refers to. Return None if a function refers to
+    something that cannot be hashed in this way, such as a clock. Also return None on a version of Python whose bytecode
+    this module does not know.
     """
     try:
         return hashlib.sha256(f"{sys.version}{_text(things)}".encode()).digest()[:12] if IS_KNOWN_PYTHON else None

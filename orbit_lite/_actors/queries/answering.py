@@ -110,7 +110,7 @@ class Queries:
             await self._tasks.cancel()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield a metric for each index that says whether the index was complete at the last check."""
+        """Yield one metric for each index: 1 if the index had all saved actors at the last check, and otherwise 0."""
         for name, filler in self._fillers.items():
             for field in filler.indexes.fields:
                 yield Sample("orbit_index_ready", int(field not in filler.lacked), {"type": name, "field": field.name})

@@ -26,17 +26,29 @@ _KEPT = 60.0
 
 
 def as_spaces(data: bytes) -> str:
-    """Encode bytes as whitespace characters, two bits each, which a JSON parser skips."""
+    """Encode bytes as whitespace, so that they can stand before a JSON text without changing its value.
+
+    JSON has four whitespace characters, so each character encodes two bits.
+    """
     return "".join([_SPACES[byte >> shift & 3] for byte in data for shift in (0, 2, 4, 6)])
 
 
 def write_cursor(spaces: str, parts: list[Any]) -> str:
-    """Encode a query's cursor: base64 of a whitespace prefix from `as_spaces`, followed by `parts` as JSON."""
+    """Build the cursor with which a query continues on its next page.
+
+    The cursor is the base64 encoding of `spaces`, followed by `parts` as a JSON array. `spaces` is further data that
+    `as_spaces` has encoded as whitespace, so that a JSON parser skips it.
+    """
     return urlsafe_b64encode((spaces + json.dumps(parts)).encode()).decode()
 
 
 def read_cursor(cursor: str) -> tuple[str, Any]:
-    """Decode a query's cursor into its whitespace prefix and its JSON parts. Raises ValueError if it is malformed."""
+    """Decode a cursor that `write_cursor` has made. Raises ValueError if it is malformed.
+
+    Returns:
+        The whitespace before the cursor's JSON array, which encodes further data (see `as_spaces`), and the parsed
+        array.
+    """
     text = b64decode(cursor, b"-_", validate=True).decode()
     return text[: text.index("[")], json.loads(text)
 
@@ -59,7 +71,10 @@ class Sorted:
     is_by_id: bool = False  # as in `ActorPage`
 
     def add(self, positions: list[Position], sort: Callable[[list[Position]], None]) -> None:
-        """Add positions that come before `end`, in any order. Past the memory limit, keep only the first half."""
+        """Add the positions of further matches. They may be unsorted, but must all come before `end`.
+
+        If the list then exceeds its memory limit, sort it with `sort`, and keep only its first half.
+        """
         self.positions += positions
         self.size += sum([len(key) + len(actor) + _PER_POSITION for key, actor in positions])
         if self.size > _MEMORY and len(self.positions) > 1:
@@ -70,7 +85,11 @@ class Sorted:
 
 
 class Orders:
-    """A cache, by id, of the result orders of queries whose next page may be requested. A miss means a new scan."""
+    """A cache of the sorted lists of matches of recent queries, by id.
+
+    It lets a query fetch its next page without scanning the store again. If a list is no longer cached, the query
+    scans again.
+    """
 
     def __init__(self) -> None:
         self._kept: dict[str, tuple[Sorted, asyncio.TimerHandle]] = {}

@@ -60,7 +60,10 @@ class Condition:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """The base class of requests about the saved actors of one type. Features may add kinds; see `Queries`."""
+    """The base class of requests that ask about the saved actors of one type, such as a `Search`.
+
+    Other parts of the library may define subclasses, and give `Queries` the functions that answer them.
+    """
 
     actor_type: str
 

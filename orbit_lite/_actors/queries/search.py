@@ -51,7 +51,11 @@ _MOST_LACKING: Final = 250
 
 
 class InDoubt(TimeoutError):
-    """Raised when a query's result depends on a transaction from outside the cluster that has not ended."""
+    """Raised when a query cannot be answered until a two-phase commit has ended.
+
+    A coordinator outside the cluster has prepared a change of an actor that may match, and has not yet committed or
+    aborted that change.
+    """
 
     executed = Executed.NO
 
@@ -133,17 +137,20 @@ class PageSearch:
         self._by, self._from = self._read_cursor(search.after) if search.after else (self._order, None)
 
     async def run(self, deadline: float) -> tuple[Sequence[SavedActor], str]:
-        """Find the page's matches.
+        """Find the matches for one page.
+
+        When the page reaches the query's limit, this also looks whether a further match exists, to know whether a next
+        page is needed.
 
         Args:
-            deadline: the loop's time until which it may check whether any match follows the query's limit.
+            deadline: the event loop's time at which that extra look is given up.
 
         Returns:
             The matches, and the cursor for the next page, which is "" after the last page.
 
         Raises:
             IndexNotReady: an index is still being filled. A later search may succeed.
-            InDoubt: an outside transaction may change the result. A later search may succeed.
+            InDoubt: an unfinished two-phase commit may change the result. A later search may succeed.
             OrbitError: any other failure.
         """
         search = self._search
@@ -235,11 +242,12 @@ class PageSearch:
             await asyncio.sleep(0)
 
     async def _read(self, walks: Sequence[_Walk], size: int) -> tuple[Sequence[ActorPage], Sequence[SavedActor]]:
-        """Read the next `size` actors for each walk, in one read of the store.
+        """Read the next `size` actors for each of several scans (`walks`), in one read of the store.
 
         Returns:
-            One page for each walk; and the actors that must be examined separately, because they lack an index or have
-            a prepared state.
+            A list with one page for each scan, and a list of the actors that the scans may miss. Those actors are not
+            in an index yet, or an unfinished two-phase commit has prepared a change of them. The caller must check
+            their states itself.
         """
         name, ranges = self._search.actor_type, [walk.range for walk in walks if walk.range is not None]
         questions = [self._question(walk, size) for walk in walks]
@@ -299,9 +307,12 @@ class PageSearch:
     # ------------------------------------------------------------ matches
 
     def _take(self, walk: _Walk, page: ActorPage, others: Sequence[SavedActor]) -> None:
-        """Add the actors that match the query to the hits of an index scan (`walk`).
+        """Check newly read actors against the query, and add those that match to the results of a scan.
 
-        The candidates are the actors in `page`, and `others`, whose index keys may be missing or outdated.
+        Args:
+            walk: the scan, which collects its matches in `hits`.
+            page: the actors that the scan has just read.
+            others: further actors to check by their states, because their index keys may be missing or outdated.
         """
         is_exact = self._needs_no_state(walk)
         found = {position[1]: (position, saved) for position, saved in walk.hits}
@@ -330,9 +341,10 @@ class PageSearch:
         walk.has_dropped |= len(walk.hits) < len(hits)
 
     def _examine(self, walk: _Walk, saved: SavedActor) -> Position | None:
-        """Check an actor's saved state against the query. Return its position in the result, or None if it fails.
+        """Check an actor's saved state against the query. Return its sort position, or None if it does not match.
 
-        Raises InDoubt if the answer depends on an outside transaction.
+        Raises InDoubt if an unfinished two-phase commit has prepared a change of the actor, and the actor matches
+        before or after that change.
         """
         if (prepared := prepared_state(saved.state)) is not None:
             if self._match(saved, prepared.before) is None and self._match(saved, prepared.after) is None:
@@ -354,7 +366,10 @@ class PageSearch:
         return keys if all(part.has(keys[part.field.name]) for part in self._ranges) else None
 
     def _rank(self, position: Position) -> tuple[bytes, Any]:
-        """Return a sort key that orders positions as the store orders its index entries."""
+        """Return the sort key for a match's position, which is the pair of its index key and its actor's name.
+
+        Sorting by this key gives the order in which the store returns the entries of an index.
+        """
         return (position[0], key_of(position[1])) if self._is_by_id else position
 
     def _precedes(self, one: Position, other: Position) -> bool:
@@ -365,7 +380,10 @@ class PageSearch:
         positions.sort(key=self._rank, reverse=self._search.is_descending)
 
     def _settled(self, walk: _Walk) -> list[tuple[Position, SavedActor]]:
-        """Return the matches of an index scan that are final, because it can find no further match before them."""
+        """Return the matches of an index scan whose places in the result are final.
+
+        A place is final once the rest of the scan cannot find a match that sorts before it.
+        """
         return [hit for hit in walk.hits if walk.settled is not None and not self._precedes(walk.settled, hit[0])]
 
     def _is_full(self, hits: Sequence[tuple[Position, SavedActor]]) -> bool:

@@ -74,7 +74,10 @@ class Pace:
 
 
 class QueueActor:
-    """A queue, whose name is the actor's key. Its only method is WORKFLOW, which only nodes may call."""
+    """The built-in actor that manages one workflow queue. The actor's key is the queue's name.
+
+    It has a single method, whose name is the constant `WORKFLOW`. Only nodes may call that method.
+    """
 
     state: Pace
     _line: Line
@@ -181,13 +184,14 @@ class QueueActor:
         return self._batcher.is_held()
 
     def _schedule_tick(self, due: float, *, is_tick: bool) -> None:
-        """Schedule the queue's next periodic turn, the tick, unless an earlier tick is scheduled.
+        """Schedule the queue's next tick, unless an earlier tick is scheduled.
 
-        The tick also reactivates the queue after a crash.
+        A tick is a call that the queue schedules to itself, to grant slots and to check the runs that have slots. It
+        also reactivates the queue after a crash.
 
         Args:
-            due: when the line can grant more without a notification; infinite for never.
-            is_tick: the running turn is the scheduled tick, so no tick is scheduled any more.
+            due: the time from which a waiting run may get a slot just because time has passed; infinite for never.
+            is_tick: the running call is itself the tick, so no other tick is scheduled.
         """
         state = self.state
         now = self._line.now
@@ -223,13 +227,16 @@ class QueueActor:
     async def _after_turn(
         self, line: Line, version: int, granted: Sequence[Ticket], to_check: Sequence[Ticket]
     ) -> None:
-        """Wait until a turn is durable, then send its grants and check slot holders.
+        """Wait until the changes of one call of the queue (a turn) are durable, and then act on them.
+
+        Tell the runs that have got a slot, and check that the runs in `to_check` still need their slots. Do nothing if
+        the turn was rolled back.
 
         Args:
             line: the `Line` that the turn has used.
-            version: the activation's version before the turn.
+            version: the version of the queue's saved record before the turn.
             granted: the tickets that have got a slot in the turn.
-            to_check: the slot holders to compare with their runs' rows.
+            to_check: the tickets with a slot that are to be compared with the saved state of their runs.
         """
         turns = self._turns
         was_rolled_back = line is not self._line or turns.activation.version == version
@@ -268,7 +275,11 @@ class QueueActor:
         return TicketEvent.BEGIN
 
     async def _check(self, ticket: Ticket) -> None:
-        """Compare a slot holder with its run's saved row, and repeat any grant or notification that was lost."""
+        """Compare a ticket that has a slot with the saved state of its run, and make up for any lost message.
+
+        If the run no longer has the ticket, free the slot. If the run has begun, count its start. If the run still
+        waits, tell it again that it has a slot.
+        """
         run = await self._saved_run(ticket, ticket.run)
         if run is None or not run.has_ticket(ticket):
             self._batcher.spawn(self._end_unless_kept(ticket))
@@ -280,7 +291,11 @@ class QueueActor:
             self._batcher.spawn(self._grant(ticket))
 
     async def _end_unless_kept(self, ticket: Ticket) -> None:
-        """Free the slot of a paused or ended run, unless its actor answers that a step's thread still runs."""
+        """Free the slot of a run that has paused or ended.
+
+        First ask the run's actor. If it answers that a thread is still running one of the run's steps, the run keeps
+        the slot.
+        """
         await asyncio.sleep(_END_PATIENCE)  # usually the run's own notification is on its way
         if ticket.id not in self._line.holders or ticket.id in self._granting:
             return
@@ -293,9 +308,12 @@ class QueueActor:
             self._batcher.notify(TicketEvent.END, ticket)
 
     async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
-        """Return whether a row is the slot request of a queued workflow's call whose run is paused, ended or gone.
+        """Return whether `run` is a slot request that nobody needs any more.
 
-        Release 0.3.0 leaves such rows behind. Sending the grant once more makes the run's actor delete the row.
+        A slot request is a row that waits for a queue slot when a run calls a queued workflow directly. It is not
+        needed once that run has paused, has ended or no longer exists.
+
+        Release 0.3.0 leaves such rows behind. If the queue grants the slot again, the run's actor deletes the row.
         """
         if not run.is_claim or run.parent is None:
             return False

@@ -34,14 +34,15 @@ _BATCH_INTERVAL: Final = 1.0
 async def audit(
     records: Records, deliveries: Deliveries, workflows: Sequence[Method], has_queues: Callable[[], bool]
 ) -> None:
-    """Periodically wake the queued runs of these workflows that their queue has lost.
+    """Periodically wake the waiting runs that their queue would never start, for example after a deploy.
 
-    Return once no run is woken and no member declares a queue any more.
+    Return when a check has woken no run, and no member of the cluster declares a queue any more.
 
     Args:
         records: the store.
-        deliveries: finds the waiting flags, which are scheduled calls.
-        workflows: the workflows to audit.
+        deliveries: finds scheduled calls. A run that waits for long has a scheduled call that never falls due, by
+            which the audit finds the run.
+        workflows: the workflows whose runs are checked.
         has_queues: returns whether any member of the cluster declares a queue.
     """
     audits = [_WorkflowAudit(records, deliveries, workflow) for workflow in workflows]
@@ -71,10 +72,10 @@ class _WorkflowAudit:
         self._checked: set[int] = set()
 
     async def wake_lost_runs(self) -> int:
-        """Wake the longest-waiting runs in batches, while a batch has a run that its queue has lost.
+        """Wake the waiting runs that their queue would never start, and return how many runs were woken.
 
-        Returns:
-            The number of runs that were woken.
+        The runs are read in batches, the oldest first. If a batch contains such a run, the whole batch is woken. The
+        first batch without such a run ends the search.
         """
         woken = 0
         while True:
@@ -88,9 +89,14 @@ class _WorkflowAudit:
             await asyncio.sleep(_BATCH_INTERVAL)
 
     async def _is_any_lost(self, flags: Mapping[int, LaterCall]) -> bool:
-        """Return whether any of these waiting flags belongs to a run that its queue would never begin.
+        """Return whether any of these waiting runs is lost, so that its queue would never start it.
 
-        That is so if a run is missing or names the wrong queue or actor, or if the queue does not know the oldest run.
+        A run is lost if its row is missing, or if its ticket names the wrong queue or actor. The oldest run is also
+        lost if the queue has no record of its ticket.
+
+        Args:
+            flags: the runs' waiting flags, by call number. A waiting flag is a scheduled call that never falls due, and
+                only serves to find a run that waits.
         """
         self._checked.intersection_update(flags)
         oldest = min(flags)

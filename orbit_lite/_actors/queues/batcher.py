@@ -48,9 +48,9 @@ class _Pending(NamedTuple):
 
 
 class Batcher:
-    """Sends the notifications of one actor system's runs to their queues, in batches.
+    """Tells queues, in batches, when the runs of one actor system enter a queue, begin or end.
 
-    It also owns the background tasks that runs and queues use to talk to each other.
+    It also owns the background tasks in which runs and queues call each other.
 
     Args:
         invoke: calls a method of an actor anywhere in the cluster.
@@ -58,8 +58,9 @@ class Batcher:
 
     Attributes:
         is_held: returns whether the work from a restored backup is still paused. The node replaces this function.
-        ask_if_held: used instead of `is_held` in a shard that must ask shard 0.
-        long_queues: the names of the queues whose last reply has predicted a long wait.
+        ask_if_held: an async function that is used instead of `is_held`, if set. It is set in the node's extra shards,
+            which must ask shard 0 for the answer.
+        long_queues: the names of the queues whose last reply said that waiting runs can expect a long wait.
     """
 
     def __init__(self, invoke: Invoke, find_queue: Callable[[str], Queue | None]) -> None:

@@ -71,7 +71,11 @@ def read_rate(rate: str) -> tuple[int, int]:
 
 
 def waiting_flag_time(workflow: Method) -> int:
-    """Return the due time, never reached, of the waiting flags of a workflow's queued runs; see `audit`."""
+    """Return the due time that all waiting flags of a workflow share.
+
+    A waiting flag is a scheduled call that stands for a run which waits in a queue. Its due time is never reached, and
+    only lets `audit` look up the waiting runs of one workflow.
+    """
     return QUEUED_RUN_DUES[crc32(workflow.label.encode())]
 
 

@@ -30,9 +30,10 @@ class Need(NamedTuple):
 
 
 class IdleLenders:
-    """The uids of the idle lenders: runs that hold a slot while all their children wait in the same queue.
+    """The uids of the runs that hold a slot of a queue while all their child runs wait in the same queue.
 
-    They are grouped by the `Need` of their first child, so that one check of a queue key serves the whole group.
+    Such a run, an *idle lender*, may lend its slot to its first child. The runs are grouped by what that child needs to
+    start (a `Need`). So one check of a queue key's limits answers for a whole group.
     """
 
     def __init__(self) -> None:
@@ -87,11 +88,15 @@ class IdleLenders:
         self._not_before[need] = until
 
     def end_postponements(self) -> None:
-        """Undo every `postpone`, so that `due_needs` yields all needs again."""
+        """Undo every call of `postpone`, so that `due_needs` no longer skips any start condition (`Need`)."""
         self._not_before.clear()
 
     def note_served(self, uid: str) -> None:
-        """Move an idle lender's need to the end of the round-robin order. Do nothing for any other run."""
+        """Note that a child of this run has got a slot, so that children with other start conditions go next.
+
+        This moves the child's start condition (`Need`) to the end of the round-robin order. It does nothing if the run
+        is not in this collection, or if its `Need` is not known.
+        """
         need = self._needs.get(uid)
         if need is not None:
             self._by_need[need] = self._by_need.pop(need)
@@ -172,9 +177,12 @@ class Holders:
         self._classify(lender)
 
     def _classify(self, uid: str) -> None:
-        """Recompute whether a run is lending its slot, is an idle lender, or neither.
+        """Recompute whether a run shares its slot with a child run, or could share it.
 
-        An idle lender's need is reset, because it may have a new first child.
+        The run is *lending* if it and one of its children both hold a slot, which then counts as one slot. It is an
+        *idle lender* if it holds a slot while all its children wait in the queue.
+
+        What an idle lender's first child needs to start is forgotten here, because another child may be first now.
         """
         self._lending.discard(uid)
         self.idle.discard(uid)
@@ -200,7 +208,10 @@ class Holders:
         return len(self._starting)
 
     def starting_with(self, key: str) -> int:
-        """Return the number of slot holders with this queue key whose start has not been counted yet."""
+        """Return how many runs with this queue key have got a slot, but do not yet count against the rate limits.
+
+        A run counts against them only once it has begun.
+        """
         return sum(starting_key == key for starting_key in self._starting.values())
 
     # ------------------------------------------------------------ slots
@@ -223,9 +234,12 @@ class Holders:
         return limit is not None and self.slots_of(key) >= limit
 
     def deadlocked_lender(self, key: str, limit: int | None) -> str | None:
-        """Return the uid of an idle lender whose child can never get a slot of a full queue key, or None.
+        """Detect a deadlock at a queue key whose slots are all in use. Return the uid of a run in it, or None.
 
-        That is so if every holder of the key waits, directly or through other holders, only for full keys.
+        The key is deadlocked if each run that holds one of its slots waits for a child, and no such child can ever
+        start. A child cannot start if it needs a slot of a full key, whose holders are stuck in the same way.
+
+        The returned run holds a slot, and its first waiting child needs a slot of `key`.
 
         Args:
             key: the queue key that has no free slot.

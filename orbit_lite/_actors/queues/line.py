@@ -101,7 +101,11 @@ class Line:
             self._void_times()
 
     def note_set_back(self) -> None:
-        """Adjust the rates after the clock was set back, so that no run waits for longer than a rate's period."""
+        """Adjust the rate limits after the clock was set back.
+
+        Recorded starts that now lie in the future are moved to the present. Otherwise they would make runs wait for
+        longer than the period of a rate.
+        """
         self.summary.starts = up_to(self.summary.starts, self.now)
         self._void_times()
 
@@ -121,8 +125,8 @@ class Line:
     async def enter(self, ticket: Ticket) -> None:
         """Add a ticket to the waiting tickets, unless it holds a slot or waits already.
 
-        A ticket that waits already takes the new copy's lender, if that lender holds a slot and the old lender does
-        not.
+        There is one exception for a ticket that waits already. The new copy may name another `lender`, the run whose
+        slot the ticket may share. If only the new lender holds a slot, the new copy replaces the old one.
         """
         if ticket.id in self.holders:
             return
@@ -134,9 +138,10 @@ class Line:
         self._add_waiting(ticket)
 
     async def begin(self, ticket: Ticket) -> None:
-        """Count the start of a ticket's run against the rates.
+        """Record that a ticket's run has begun, so that it counts against the queue's rate limits from now on.
 
-        The start is not counted at the grant, because a late start could then fall into a period that is full.
+        A run may begin long after it got its slot. If it were counted when it got the slot, it could really begin in a
+        later period whose limit other runs have used up.
         """
         if not self.holders.is_starting(ticket.id):
             return
@@ -149,7 +154,11 @@ class Line:
         self._changed_keys[ticket.key] = None
 
     async def end(self, ticket: Ticket) -> None:
-        """Remove a ticket whose run may have begun, and count that start against the rates if it is not counted yet."""
+        """Remove a ticket from the queue, because its run no longer needs the slot.
+
+        The run may have begun without the queue having heard of it. So a start that is not counted yet is first counted
+        against the rate limits.
+        """
         await self.begin(ticket)
         await self.drop(ticket)
 
@@ -167,7 +176,10 @@ class Line:
     # ------------------------------------------------------------ rows
 
     async def _waiting_copy(self, ticket: Ticket) -> Ticket | None:
-        """Return the queue's saved copy of a waiting ticket, or None. The copy may name another lender."""
+        """Return the queue's saved copy of a ticket if that ticket is waiting, or else None.
+
+        The copy may differ in `lender`, the run whose slot the ticket's run may share.
+        """
         return await self._table.get(waiting_in(lane_of(ticket.key)), rank(ticket))
 
     def _add_waiting(self, ticket: Ticket) -> None:
@@ -340,7 +352,10 @@ class Line:
         await self._place(ticket.key, was_served=True)
 
     async def _next_child(self) -> Ticket | None:
-        """Return a child that can share the slot of its lender now, if there is one."""
+        """Return the ticket of a waiting child run that may start now by sharing the slot of a run that awaits it.
+
+        Return None if there is no such child.
+        """
         idle = self.holders.idle
         for uid in idle.take_unread():
             child = await self._first(waiting_for(uid))
@@ -358,9 +373,10 @@ class Line:
         return None
 
     def _lender_for(self, need: Need) -> str | None:
-        """Return the uid of a run that may now lend its slot to a waiting child with this `Need`, or None.
+        """Return the uid of a run whose waiting child may now start in that run's slot, or None.
 
-        A child may exceed the concurrency limit of its queue key only to end a deadlock.
+        Only children with the start condition `need` are considered. If such a child also needs a slot of its own
+        queue key, and that key is full, it may start only if that ends a deadlock.
         """
         if need.needs_slot and not self._key_has_slot(need.key):
             return self.holders.deadlocked_lender(need.key, self._slots_per_key)

@@ -36,9 +36,10 @@ class Summary:
     Attributes:
         depth: the number of waiting tickets.
         running: the number of tickets that hold a slot.
-        edition: grows when the limits change or the clock was set back, which voids all times in TIMED.
-        turn: the last round-robin number that a queue key has drawn; see `ReadyPosition`.
-        starts: the recent starts that count against the queue's rate.
+        edition: a counter that grows when the limits change or the clock is set back. The times until which queue keys
+            wait (in the group TIMED) are valid only for the edition in which they were computed.
+        turn: the last round-robin number that was given to a queue key; see `ReadyPosition`.
+        starts: the recent starts of runs, which count against the queue's rate limit.
     """
 
     limits: Limits = field(default_factory=Limits)
@@ -92,7 +93,12 @@ class ReadyPosition(NamedTuple):
 
     @classmethod
     def of(cls, first_rank: str, turn: int) -> ReadyPosition:
-        """Return the position of a key whose first ticket has this `rank`."""
+        """Build the position of a queue key among the queue keys that may start a run.
+
+        Args:
+            first_rank: the `rank` (sort key) of the queue key's first waiting ticket, which begins with its priority.
+            turn: the queue key's round-robin number.
+        """
         return cls(first_rank[:8], f"{turn:016x}")
 
     def render(self) -> str:
@@ -100,9 +106,10 @@ class ReadyPosition(NamedTuple):
 
 
 class TimedPosition(NamedTuple):
-    """The sort key of a queue key that waits for a time.
+    """The position of a queue key among the queue keys that wait until some time.
 
-    Keys from an earlier `Summary.edition` sort first, because their times are no longer valid.
+    Positions sort by `edition`, and then by the time `due`. The queue's edition grows whenever the computed times
+    become invalid. So the queue keys with invalid times come first.
     """
 
     edition: int

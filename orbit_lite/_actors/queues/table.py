@@ -130,7 +130,11 @@ class Table:
         return _Page(rows, max(rows) + "\0")
 
     def put(self, group: Group[_Value], key: str, value: _Value, *, is_new: bool = False) -> None:
-        """Write a row. Pass `is_new=True` if the row surely does not exist, which can spare a deletion later."""
+        """Write a row.
+
+        Pass `is_new=True` if the row certainly does not exist yet. If such a row is deleted before the next `flush`, no
+        deletion has to be sent to the store.
+        """
         whole_key = group.name + key
         page = self._pages.get(group.name)
         is_new = is_new or (page is not None and page.lacks(key))

@@ -67,10 +67,11 @@ class Row:
         return "\n".join([head, *map(self.__getattribute__, self.TEXTS)]).encode()
 
     def _members(self, fields: Iterable[tuple[str, Any]]) -> tuple[str, str]:
-        """Encode fields as JSON object members, each with a comma before it.
+        """Encode fields as the members of a JSON object, each with a comma before it.
 
         Returns:
-            The text of the fields in `ADDED`, and the text of the fields that release 0.2.0 knows.
+            Two texts. The first has the fields that were added after release 0.2.0, which `ADDED` lists. The second has
+            all other fields. They are stored apart, because that release refuses fields that it does not know.
         """
         added = ""
         known = ""

@@ -34,7 +34,7 @@ _UNKNOWN: Final = b'{"is_complete":false}'
 
 
 def run_call_name(run_id: str) -> str:
-    """Return the name of a run's scheduled call."""
+    """Return the name under which an actor saves the scheduled call that belongs to its run with this id."""
     return f"workflow {run_id}"
 
 
@@ -47,7 +47,7 @@ def failure_flag_of(actor: AddressableReference, run: RunRow) -> LaterCall:
 
 
 def is_failure_flag(call: LaterCall) -> bool:
-    """Return whether a scheduled call is the failure flag of a failed or paused run."""
+    """Return whether a scheduled call is a failure flag, which only serves to list a run as failed or paused."""
     return call.method == WORKFLOW and call.due in (0, FAILED_RUN_DUE)
 
 
@@ -57,25 +57,38 @@ def flagged_run_id(flag: LaterCall) -> str:
 
 
 def lacks_failure_flag(actor: AddressableReference, rows: Iterable[bytes | None], calls: Iterable[LaterCall]) -> bool:
-    """Return whether `rows` has a failed or paused run whose failure flag is missing from `calls`."""
+    """Return whether one of an actor's failed or paused runs has no failure flag.
+
+    A failure flag is a scheduled call that is never made, and by which listings find the run.
+
+    Args:
+        actor: the actor.
+        rows: the saved rows of the runs to check. None is skipped.
+        calls: the scheduled calls among which to look for the flags.
+    """
     names = {call.name for call in calls}
     runs = (RunRow.read(row) for row in rows if row is not None)
     return any(run.status in FLAG_TIMES and failure_flag_of(actor, run).name not in names for run in runs)
 
 
 async def saved_verdict(records: Records) -> SavedActor:
-    """Read the record that says whether all failure flags exist; its version is 0 if it is missing.
+    """Read the cluster's *verdict*: the record that says whether all failed and paused runs have a failure flag.
 
-    Raises OrbitError.
+    A failure flag is a scheduled call by which listings find such a run. If the record was never saved, the result has
+    the version 0. Raises OrbitError.
     """
     [page] = await records.read([GetActors([VERDICT])])
     return cast(ActorPage, page).actors[0]
 
 
 async def begin_verdict(records: Records) -> SavedActor:
-    """Record that failure flags may be missing, and return that record. Raises OrbitError.
+    """Save in the cluster's *verdict* record that some failed runs may lack a failure flag. Return that record.
 
-    This gives the record a new epoch, so a check that is under way can no longer commit its result.
+    A failure flag is a scheduled call by which listings find a failed or paused run. Another node may be checking the
+    flags at this moment. This function takes over the record under a new epoch, so that the store refuses the result of
+    that check.
+
+    Raises OrbitError.
     """
     claimed = await records.claim(VERDICT)
     await records.commit(ChangeSet([Change(VERDICT, claimed.epoch, claimed.version, claimed.version + 1, _UNKNOWN)]))

@@ -58,7 +58,8 @@ def class_path(error: BaseException) -> str:
 def run_failure_key(run: RunRow) -> bytes:
     """Return the key of the row that stores the exception which has ended a run.
 
-    The key grows each time the run starts over (`start_over`), so the failures of earlier rounds sort before it.
+    Each time the run begins anew with `start_over`, it gets a higher key. So the rows of its failures from before
+    `start_over` sort before this key.
     """
     return bytes.fromhex(run.uid) + key_of_position(run.first)
 

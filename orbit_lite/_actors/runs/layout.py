@@ -21,5 +21,8 @@ QUEUE: Final = "queue rows"
 
 
 def open_in(header: bytes | None) -> int:
-    """Return an actor's number of open runs, which the header of its space RUNS holds."""
+    """Return how many runs of an actor have not ended.
+
+    That number is saved in `header`, the header of the group of rows (RUNS) that stores the actor's runs.
+    """
     return int(header or 0)

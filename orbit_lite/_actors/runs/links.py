@@ -33,11 +33,12 @@ class Placement(TypedDict, total=False):
     """The launch options that say when a run may start, and where it stands in its queue.
 
     Attributes:
-        queue_key: the label to which the queue's per-key limits apply.
+        queue_key: the group, such as a customer, to which the queue's per-key limits apply.
         priority: runs with a higher priority start first.
-        within: see `RunRow.within`.
+        within: set if the parent run has started this run inside a direct call of a workflow that has a queue. It is
+            the id of the row that requests the queue slot for that call.
         after: the seconds from the run's creation until it may start.
-        at: the time from which it may start, in Unix milliseconds.
+        at: the time from which the run may start, in Unix milliseconds.
         rerun: if an ended run has the same id, start a new run in its place.
     """
 
@@ -72,7 +73,11 @@ class ChildRun(NamedTuple):
 
     @property
     def is_claim(self) -> bool:
-        """Whether this is no real child run, but a slot request, for the parent's call of a queued workflow."""
+        """Whether this entry is a slot request instead of a real child run.
+
+        A run makes a slot request when it directly calls a workflow that has a queue. The request waits for a slot of
+        that queue on behalf of the call.
+        """
         return self.method.endswith(CLAIM)
 
     @property
@@ -91,13 +96,14 @@ class Ticket(NamedTuple):
 
     Attributes:
         queue: the queue's name.
-        id: the time, a serial number and the run's uid, in hex digits. Empty while the run cleans up without a slot.
+        id: hex digits that give the time of entry, a serial number and the run's unique id (uid). It is empty while
+            the run executes its cleanup code without a slot.
         actor: the run's actor, as text.
         run: the run's id.
         key: the run's `queue_key`.
         priority: tickets with a higher priority get slots first.
-        lender: the uid of the run's nearest ancestor in this queue, whose slot the run may share. The queue's copy of
-            the ticket may instead name a run that awaits this run.
+        lender: the uid of another run whose slot this run may share. That is its nearest ancestor in the same queue. In
+            the copy of the ticket that the queue saves, it may instead be a run that awaits this run.
         is_new: the run has never begun.
     """
 
@@ -121,13 +127,17 @@ class Ticket(NamedTuple):
         return self.id[-16:]
 
     def is_same_stay(self, other: Ticket) -> bool:
-        """Return whether both tickets are for the same entry into a queue. Their lenders may differ."""
+        """Return whether two tickets are copies of the same ticket: they have the same id, queue and actor.
+
+        Copies may differ in `lender`, the run whose slot the ticket's run may share.
+        """
         return self.id == other.id and self.queue == other.queue and self.actor == other.actor
 
     def is_for(self, queue: str | None, actor: str) -> bool:
         """Return whether the ticket names this queue and this actor.
 
-        It does not after a deploy has changed the run's queue, or an operator has renamed the run's actor.
+        A saved ticket can be out of date: a deploy may have given the run's workflow another queue, or an operator may
+        have renamed the run's actor.
         """
         return self.queue == queue and self.actor == actor
 

@@ -124,9 +124,11 @@ class RunLister:
     async def _flagged(
         self, records: Records, asked: FindRuns, wanted: Collection[str], start: _Position | None
     ) -> list[tuple[AddressableReference, list[bytes]]] | None:
-        """Return the actors that have flagged runs from `start` on, in listing order, each with the keys of those runs.
+        """Find failed or paused runs by their failure flags, the scheduled calls that exist only to list such runs.
 
-        Return None if the failure flags cannot be used, because they may be incomplete or are too many.
+        Returns:
+            The actors that have such runs, in listing order from `start` on, each with the row keys of those runs. None
+            if the flags cannot be used, because some may be missing, or because there are too many to read at once.
         """
         if not self.is_upgraded() or (await failure_flags.saved_verdict(records)).state != failure_flags.COMPLETE:
             return None
@@ -199,7 +201,10 @@ async def _complete_flags(records: Records) -> None:
 
 
 async def _add_flag(records: Records, actor: AddressableReference, run_id: str) -> None:
-    """Add a run's failure flag without activating its actor. Retry if the actor changes before the commit."""
+    """Save the failure flag of a failed or paused run: the scheduled call by which listings find the run.
+
+    This does not activate the run's actor. If the actor changes before the commit, try again a few times.
+    """
     for attempts_left in reversed(range(_MAX_FLAG_ATTEMPTS)):
         [actors] = await records.read([GetActors([actor])])
         [saved] = cast(ActorPage, actors).actors
@@ -356,7 +361,10 @@ async def _actor_pages(
 
 
 async def _count_runs(records: Records, actors: Sequence[SavedActor], space: str, run_id: str) -> list[int]:
-    """Return each actor's number of rows in a space. With a `run_id`, count only that run's row."""
+    """Return the number of runs of each actor, by counting its rows in the group of rows that is named `space`.
+
+    With a `run_id`, count only the run with that id, so that each number is 0 or 1.
+    """
     question = partial(GetRows, space=space, keys=[run_id.encode()] if run_id else [])
     try:
         pages = cast("list[RowPage]", await records.read([question(saved.actor, saved.epoch) for saved in actors]))

@@ -32,14 +32,21 @@ def problem_of_paused(run: RunRow) -> Problem:
 
 
 def problem_of_waiting(run: RunRow) -> Problem:
-    """Classify the saved message on what delays a waiting run. OTHER means that a child run is the cause."""
+    """Return what delays a waiting run, according to its saved problem message.
+
+    The result is NONE without a message, RETRYING_STEP if a step is being retried, and OTHER if a child run is the
+    cause.
+    """
     if not run.problem:
         return Problem.NONE
     return Problem.RETRYING_STEP if run.problem.startswith(_RETRYING_STEP) else Problem.OTHER
 
 
 def is_about_child(problem: str, step_key: str) -> bool:
-    """Return whether a run's problem names the child of a step. A child's id ends with the key of its step."""
+    """Return whether a run's problem message mentions the child run that one of its steps has started.
+
+    A child's id ends with the key of the step that started it. So it is enough to look for `step_key` in the message.
+    """
     return step_key in problem
 
 
@@ -49,8 +56,8 @@ def exception_name(step: StepRow) -> str:
 
 
 def has_failed_like(run: RunRow, step: StepRow) -> bool:
-    """Return whether a run's error message names the exception class with which a step has failed.
+    """Return whether a run's error message contains the name of the exception class with which a step has failed.
 
-    This is the only evidence that the step has caused the failure in rows of release 0.2.0.
+    Release 0.2.0 did not save which step made a run fail. For its rows, this match is the only evidence.
     """
     return exception_name(step) in run.problem

@@ -70,7 +70,10 @@ async def saved_steps(records: Records, actor: AddressableReference, run: RunRow
 
 
 async def saved_trace(records: Records, actor: AddressableReference, run: RunRow) -> str:
-    """Return a run's `trace`, which `saved_run` leaves out. Raises OrbitError."""
+    """Read a run's tracing context (its `traceparent`) from the store, or return "". Raises OrbitError.
+
+    The context is saved in a separate row, which `saved_run` does not read.
+    """
     page = await latest_rows(records, actor, partial(GetRows, space=TRACES, keys=[run.id.encode()]))
     return trace_in(dict(page.rows).get(run.id.encode()), run)
 
@@ -86,7 +89,10 @@ async def saved_traceback(records: Records, actor: AddressableReference, run: Ru
 
 
 async def saved_failures(records: Records, actor: AddressableReference, run: RunRow, step: StepRow) -> list[Failure]:
-    """Return the failed attempts that a step has kept, in order. Raises OrbitError."""
+    """Read the failed attempts of a step from the store, oldest first. Raises OrbitError.
+
+    Only a few failed attempts are saved for each step, so some may be missing.
+    """
     may_have_failed = step.attempts > 1 or step.problem or step.spent
     if step.kind is not StepKind.STEP or not may_have_failed:
         return []

@@ -69,7 +69,7 @@ class Retry(StrEnum):
 
 
 class KeyUse(StrEnum):
-    """Whether the idempotency key (`step_key()`) of an unfinished step may have been used already."""
+    """Says that an unfinished step may already have used its idempotency key, the value of `step_key()`."""
 
     #: An attempt has read it, or has called an actor on another node, which may have read it.
     READ = "read"
@@ -207,7 +207,11 @@ class RunRow(Row):
 
     @property
     def is_claim(self) -> bool:
-        """Whether this row is no real run, but a slot request: it stands for its parent's call of a queued workflow."""
+        """Whether this row is a slot request instead of a real run.
+
+        A run makes a slot request when it directly calls a workflow that has a queue. The request waits for a slot of
+        that queue on behalf of the call.
+        """
         return self.method.endswith(CLAIM)
 
     def may_fit(self, program: str) -> bool:
@@ -242,9 +246,10 @@ class RunRow(Row):
 
 @dataclass(slots=True)
 class StepRow(Row):
-    """The saved row of a step, child run, wait, sleep or other request of a workflow's code.
+    """The saved row of one operation of a workflow run: a step, a child run, a wait, a sleep or the like.
 
-    A replay matches a request with its row by the request's identity and its position in the code.
+    When the run is replayed, its code requests the same operations again. Each request is matched with its saved row
+    by what it asks for, and by its position in the code.
     """
 
     TEXTS = ("result",)
@@ -340,7 +345,10 @@ class StepRow(Row):
     key_use: KeyUse | None = None
 
     def to_bytes(self) -> bytes:
-        """Return the row as it is stored. A template writes the usual fields fast, as each step is saved twice."""
+        """Encode the row for the store.
+
+        Each step is saved twice, so speed matters. The common fields are therefore filled into a format string.
+        """
         added = ""
         known = ""
         rare_values = _rare_values(self)
@@ -413,9 +421,13 @@ class Signal(Row):
     came: int = 0
 
     def stamp_for(self, form: Form | None) -> str:
-        """Return the stamp (schema version) to save with the signal's value when a wait of type `form` receives it.
+        """Return the stamp to save with the signal's value when a workflow's `wait` receives the signal.
 
-        The stamp INPUT means that the sender is at fault if the value does not fit the type.
+        A stamp says which version of its classes wrote a value. The special stamp INPUT says that the value is outside
+        input. If such a value does not fit the expected type, the signal's sender is at fault.
+
+        Args:
+            form: the converter for the type that the `wait` expects; None for plain JSON.
         """
         if form is None:
             return self.stamp

@@ -81,9 +81,10 @@ def key_row(keyed_id: str) -> bytes:
 
 
 def trace_in(row: bytes | None, run: RunRow) -> str:
-    """Return a run's `traceparent` from its row in TRACES, or "" if the row is missing or belongs to another run.
+    """Return the tracing context (`traceparent`) of a run from `row`, the row of TRACES under the run's id.
 
-    An earlier release may have left behind the row of an expired run with the same id.
+    Return "" if the row is missing, or if it belongs to another run. That can happen because ids are reused, and an
+    earlier release may have left behind the row of an expired run.
     """
     uid, _, trace = (row or b"").decode().partition(" ")
     return trace if uid == run.uid else ""
@@ -94,10 +95,10 @@ def _step_key(uid: str, number: int) -> bytes:
 
 
 def _signals_prefix(uid: str, name: str) -> bytes:
-    """Return the key prefix of a run's signals of one name.
+    """Return the prefix of the row keys under which a run's signals with this name are stored.
 
-    The signals that report a child's end sort first. So a run that starts over can delete them and keep its other
-    signals.
+    The signals that report the end of a child run get a lower prefix than all others. So `start_over` can delete them
+    as one range of keys, and keep the run's other signals.
     """
     group = b"\0" if name.startswith(CHILD) else b"\1"
     return bytes.fromhex(uid) + group + sha256(name.encode()).digest()[:16]
@@ -201,12 +202,13 @@ class RunRows(Spaces):
         return None if run_id is None else await self.run(run_id.decode())
 
     def accepted_run(self, run_id: str) -> RunRow | None:
-        """Return a run's row from the write buffer, if a finished turn has changed it and the commit is under way.
+        """Return a run from the actor's write buffer, if a finished call has changed it and is still being committed.
 
-        The caller need not hold the actor's turn, because nothing rolls such a change back.
+        Such a change is never rolled back. So this method may be used while another call of the actor is running.
 
         Returns:
-            None if the buffer lacks the run, or if the run may have a trace, which only the method `run` reads.
+            None if the buffer does not have the run. Also None if the run may have a tracing context, which is in a
+            separate row that only the method `run` reads.
         """
         with self._buffer.lock:
             data = self._buffer.view(RUNS, with_pending=False).get(run_id.encode())
@@ -220,8 +222,9 @@ class RunRows(Spaces):
     async def run_to_change(self, run_id: str) -> RunRow | None:
         """Return a run that the caller is about to change, or None if there is no such run.
 
-        If the actor has not changed since `accepted_run` returned this run, reuse that row and skip the store. The
-        commit verifies that the actor has not changed.
+        If `accepted_run` has just returned this run, and the actor has not changed since, the same row is reused
+        without a read of the store. That is safe because the caller will commit a change, and the store refuses that
+        commit if someone else has changed the actor.
         """
         kept, self._last_accepted = self._last_accepted, None
         if kept is not None and kept[:2] == (self._activation.version, run_id) and not self._buffer.has_pending:
@@ -328,7 +331,11 @@ class RunRows(Spaces):
         self.save_steps(run, [(step, replaced)])
 
     def save_steps(self, run: RunRow, steps: Iterable[tuple[StepRow, StepRow | None]]) -> None:
-        """Save several steps. Each comes with its earlier row or None; an earlier row of another number is deleted."""
+        """Save several steps of a run.
+
+        `steps` has pairs of a step's new row and its previous row, or None if it had none. Rows are stored by step
+        number. So if a step's number has changed, its previous row is deleted.
+        """
         uid = bytes.fromhex(run.uid)
         rows: dict[bytes, bytes | None] = {}
         for step, replaced in steps:

@@ -138,10 +138,14 @@ class ClockSteps:
 
 
 class Corrections:
-    """Scans a store's scheduled calls, and moves those earlier that a wrong clock has timed too late.
+    """Repairs the due times of scheduled calls after the clock was set back.
+
+    A time that was computed while the clock was ahead is too late. This class scans the store for such calls, and moves
+    them earlier.
 
     Args:
-        longest_wait_of: takes an actor and its call, and returns the argument `longest_wait` of `correction`.
+        longest_wait_of: takes an actor and one of its calls. If the library has chosen the call's time, it returns the
+            longest delay in milliseconds that the library can have chosen, and otherwise None.
     """
 
     def __init__(
@@ -184,9 +188,13 @@ class Corrections:
                 self.begin(with_drivers=False)
 
     def begin(self, *, with_drivers: bool = True) -> None:
-        """Start a background scan for scheduled calls that a wrong clock has timed too late. Cancel any running scan.
+        """Start a background scan for the scheduled calls that are due too late because the clock was ahead.
 
-        With `with_drivers=False`, the scan skips the library's own calls whose times the library has chosen.
+        A scan that is already running is cancelled.
+
+        Args:
+            with_drivers: also correct the calls that the library has scheduled for itself at times of its own choice,
+                such as the wake-ups of workflow runs.
         """
         if self._looking is not None:
             self._looking.cancel()

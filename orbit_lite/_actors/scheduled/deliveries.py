@@ -88,7 +88,11 @@ SavedCall: TypeAlias = lite.RecordedCall
 
 
 class Treatment(NamedTuple):
-    """Special handling for a scheduled call that the library has made, rather than an actor's own code."""
+    """The delivery rules for a scheduled call.
+
+    The defaults apply to calls that an actor's code has scheduled. Calls that the library schedules for itself may have
+    other rules.
+    """
 
     #: The call is a *driver*: a short call that moves accepted work on, such as a run's wake-up. It does not queue
     #: behind other calls, and outlasts any deploy.
@@ -115,8 +119,9 @@ class Deliveries:
         leads: returns whether this node is currently responsible for making the calls.
         longest_pause: the maximum seconds between polls.
         check_clock: awaited when this node becomes responsible, before it trusts the journal's time.
-        last_held: returns None, or the number of the last restored call while a restore has paused the cluster. Then
-            only the drivers (see `Treatment`) with higher numbers are made.
+        last_held: normally returns None. While the cluster is paused after the restore of a backup, it returns the
+            number of the last call from that backup. The only calls that are made then are newer calls with which the
+            library continues saved work, such as the wake-up of a run; see `Treatment.is_driver`.
     """
 
     def __init__(
@@ -262,7 +267,8 @@ class Deliveries:
     def _room(self, moment: float) -> int:
         """Return how many more scheduled calls may begin now.
 
-        The number is limited because all new calls start to run in the same round of the event loop.
+        All calls that begin together run in the same iteration of the event loop. Too many of them would delay the
+        loop's other work.
         """
         at_once = _AT_ONCE_IN_STRAIN if self._strain.is_on() else _AT_ONCE
         doublings = min(self._for_drivers.actors // at_once, _MAX_DOUBLINGS)
@@ -349,7 +355,10 @@ class Deliveries:
             await asyncio.sleep(_TURN)
 
     async def _correct(self, call: SavedCall, update: lite.RecordedCallUpdate) -> None:
-        """After an attempt, move a repeating call earlier if a clock that was ahead has timed it. Raises OrbitError."""
+        """After an attempt at a repeating call, check the call's next time, and move it earlier if it is too late.
+
+        It is too late if it was computed before the clock was set back. Raises OrbitError.
+        """
         source = update if update.plan_due_ms else call
         call = replace(call, plan_due_ms=source.plan_due_ms, plan_ms=source.plan_ms, fired_ms=source.fired_ms)
         if update.is_done:

@@ -37,7 +37,10 @@ class Plan(NamedTuple):
         return Plan(_first_unfired(fired, following), fired)
 
     def corrected(self, rule: str, now: int, zone: tzinfo = UTC) -> Plan:
-        """Return the plan, moved to an earlier time if a clock that was ahead has computed its time."""
+        """Return the plan, with an earlier time if its time is later than `rule` allows from `now`.
+
+        That happens when the time was computed before the clock was set back.
+        """
         if not is_cron(rule):
             latest = next_time(rule, now, now)
             return self if self.time <= latest + SLACK_MS else Plan(latest)
@@ -51,7 +54,10 @@ def has_fired(fired: Sequence[int], time: int) -> bool:
 
 
 def with_fired(fired: Sequence[int], start: int, end: int) -> list[int]:
-    """Return the flat list of ranges `fired` with the range from `start` to `end` merged in."""
+    """Return a copy of `fired` with the time range from `start` to `end` added. Overlapping ranges are merged.
+
+    `fired` lists the ranges in which a cron rule has already fired, as [start, end, start, end, …].
+    """
     merged: list[list[int]] = []
     for first, last in sorted([*_ranges(fired), (start, end)]):
         if merged and first <= merged[-1][1]:

@@ -59,9 +59,10 @@ def wrap_for_worker(function: Any, name: str, *, annotated: Any) -> Callable[...
     """Return an async function that runs `function` in a worker process. This implements `in_subprocess`.
 
     Args:
-        function: the user's function, or a wrapper that calls it.
+        function: the function that the worker calls: the user's function, or a wrapper around it.
         name: the name of the user's function.
-        annotated: the user's function, whose return annotation says how a step saves the result.
+        annotated: the user's function itself, never a wrapper. If the call is a workflow step, the return annotation of
+            this function decides how the result is saved.
     """
     if "<" in name:
         raise Misuse(f"a worker process cannot import `{name}`: give `in_subprocess` a module's top-level function")

@@ -107,13 +107,17 @@ def _fields(data: bytes, count: int) -> list[str]:
 
 
 def stamped(text: str, random: str, stamp: str) -> tuple[str, str]:
-    """Attach a stamp, which describes the event's class, to an event. Return the event's text and its cursor's tag.
+    """Attach a stamp to an event. A stamp is a text that says which version of its class wrote the event.
 
-    The stamp goes at the end of the tag, or is hidden in the text if it is too long for the tag.
+    The stamp is appended to the tag, which is the part of the event's cursor after its number. If the stamp is too long
+    for the tag, it is embedded in the event's JSON text instead.
 
     Args:
         text: the event, as JSON.
-        random: 12 random hex digits for the tag.
+        random: 12 random hex digits, from which the tag is made.
+
+    Returns:
+        The event's JSON text, and the tag.
     """
     if stamp in ("", BLANK):
         return text, random

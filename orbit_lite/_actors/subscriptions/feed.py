@@ -44,12 +44,12 @@ class Batch(list[Update]):
 
 
 class Inbox:
-    """A bounded queue of the updates that wait for one subscriber. It ends by itself when it is full.
+    """A bounded queue of the updates that wait for one subscriber. When it is full, it stops accepting updates.
 
     Attributes:
         has_ended: whether it accepts no more updates.
-        outlet: if set, a function that is offered new updates directly while `take` waits, since the subscriber then
-            has all earlier updates. That saves waking a task.
+        outlet: an optional function that hands new updates straight to the subscriber, which saves waking a task. It is
+            tried only while `take` waits. The queue is empty then, so the updates stay in order.
     """
 
     __slots__ = ("_error", "_loop", "_size", "_updates", "_waiter", "has_ended", "outlet")
@@ -148,7 +148,10 @@ class Feed(Observer):
         return bool(self._subscribers or self.on_change)
 
     def head(self) -> Head:
-        """Return where the actor's saved events begin and end, as of its last accepted change. Raises ClusterError."""
+        """Return where the actor's saved events begin and end. Raises ClusterError.
+
+        This includes the events whose commit is under way, but not the events of a method that is still running.
+        """
         return Head.of(self._activation.buffer.header(EVENTS, with_pending=False))
 
     # ------------------------------------------------------------ what the actor does

@@ -45,7 +45,10 @@ def publish(turns: Turns, event: object, form: Form | None, keep: int) -> None:
 
 
 def draft(turns: Turns, value: object) -> None:
-    """Send a draft to the present subscribers, from any thread. Raises OrbitError if it is no JSON or too large."""
+    """Send a draft, a value that is not saved, to the actor's current subscribers. Any thread may call this.
+
+    Raises OrbitError if the value is not a JSON value, or is too large.
+    """
     try:
         text = render_json(value, "the draft")
     except SerializationError as error:

@@ -35,7 +35,11 @@ class _Stream:
 
 
 class Relays:
-    """Reads the subscription streams from other nodes for one event loop, and merges streams that have become equal."""
+    """Receives the updates of actors on other nodes, and passes them to the subscribers in one event loop.
+
+    Each subscriber begins with its own stream. Once two streams of one actor's events have reached the same cursor, one
+    stream serves the subscribers of both.
+    """
 
     def __init__(self) -> None:
         self._streams: dict[Inbox, _Stream] = {}

@@ -183,12 +183,13 @@ class Subscribers:
 
 
 class _Watch:
-    """Runs a watched read-only method after each change of its actor, and sends new results to the subscribers.
+    """Calls a watched read-only method after each change of its actor, and sends new results to the subscribers.
 
-    The method runs as an ordinary call, one run at a time.
+    These are ordinary actor calls. They are made one at a time, and are numbered.
 
     Attributes:
-        inboxes: for each subscriber, the last result that it has got, and the number of the first run that it may get.
+        inboxes: a pair for each subscriber's inbox. It has the last result that the subscriber got, and the number of
+            the first call that began after it subscribed. The subscriber gets no results of earlier calls.
     """
 
     def __init__(self, new_call: _NewCall, cell: Cell, feed: Feed, topic: Topic, context: Context) -> None:
@@ -237,9 +238,10 @@ class _Watch:
                 inbox.end(ending)
 
     async def _evaluate(self) -> Update:
-        """Run the watched method, and return its result with the cursor of the actor's newest event at that moment.
+        """Call the watched method, and return an update with its result.
 
-        This returns once the state behind both is durable.
+        The update also has the cursor of the actor's newest event at the time of the call. It is returned only when the
+        state that the method saw, including that event, is durable.
         """
         cell = self._cell
         topic = self._topic

@@ -63,9 +63,11 @@ async def follow(
     """Yield batches of a topic's updates, and resubscribe after each interruption, without a gap or a repeat.
 
     Args:
-        subscribe: opens one attempt, a single connection to the actor.
-        is_patient: whether to continue even after an attempt that has not reached the actor in its time.
-        outlet: a function that may take updates directly, instead of the caller that waits for the next batch.
+        subscribe: opens one connection to the actor, and yields its updates.
+        is_patient: whether to keep trying even if an attempt to reconnect has failed to reach the actor within its time
+            limit.
+        outlet: a shortcut for updates that arrive while the caller waits for the next batch. This function is offered
+            them first, and returns how many it has taken. Those are not yielded.
 
     Raises:
         OrbitError: the subscription cannot begin or continue.
@@ -141,7 +143,10 @@ class _Reader:
                 _wake(self._waiter)
 
     def _take(self, updates: Sequence[Update]) -> int:
-        """Hand updates directly to the subscriber if it is waiting. Return how many were taken: all or none."""
+        """Give updates directly to the subscriber, if it is waiting for updates right now.
+
+        Return the number of updates that it got: all of them if it was waiting, and otherwise 0.
+        """
         if (waiter := self._waiter) is None or waiter.done():
             return 0
         self.updates += updates

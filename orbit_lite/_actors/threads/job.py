@@ -34,17 +34,17 @@ class NotBegun(Exception):
 
 @dataclass(eq=False, slots=True)
 class StepJobs:
-    """One attempt at a workflow step, as the thread pool needs to know it, with the jobs that it runs on threads.
+    """The thread pool's view of one attempt at a workflow step, with the jobs that the attempt runs on threads.
 
     Attributes:
-        limit: the step's time limit, which is paused while the step `is_waiting`.
+        limit: the step's timeout, which is paused while the step only waits for a thread; see `is_waiting`.
         run: the uid of the step's run.
         full_name: identifies the step among all steps of all runs.
-        queue: the name of the queue in whose slot the step works; empty if there is none.
-        tickets: the ids of the queue slots that the step works in.
+        queue: the name of the workflow queue that has given the step's run a slot; empty if there is none.
+        tickets: the ids of the tickets for the queue slots that the step uses.
         is_last: the step has no retry left.
-        may_begin: returns whether the step should still begin on this node. It is None once the step has ended, or if
-            the step changes actors.
+        may_begin: a function that returns whether the step should still begin on this node. It is None once the step
+            has ended, and for a step that changes actors.
     """
 
     name: str
@@ -65,7 +65,10 @@ class StepJobs:
         return all(job.is_queued or job.tasks for job in self.jobs) and any(job.is_queued for job in self.jobs)
 
     def update_limit(self, now: float) -> None:
-        """Pause the step's time limit while it waits for a thread, or else resume it. Call it when its jobs change."""
+        """Pause the step's timeout if the step only waits for a thread now, and otherwise let the timeout run.
+
+        Call this method whenever the state of one of the step's jobs changes.
+        """
         end = self.limit.when()
         if end is None and self._seconds_left is None:
             return
@@ -149,7 +152,10 @@ class Job:
 
     @property
     def is_late(self) -> bool:
-        """Whether the job runs the `def` function of a workflow step that has ended, so that nobody waits for it."""
+        """Whether the job runs the plain `def` function of a workflow step, although that step has already ended.
+
+        Nobody waits for the result of such a job.
+        """
         return self.is_abandoned and self.lane is Lane.STEP
 
     def begin_wait(self) -> None:
@@ -247,7 +253,10 @@ class Job:
 
 @contextmanager
 def still_waiting() -> Iterator[None]:
-    """Count the time in this block as a wait for a thread, which pauses the step's time limit. Use it in a job."""
+    """Count the time in this block as time spent waiting for a thread, which pauses the step's timeout.
+
+    Use it only in a function that the thread pool is running.
+    """
     job = cast(Job, current_job.get())
     job.loop.call_soon_threadsafe(job.begin_wait, context=Context())
     try:

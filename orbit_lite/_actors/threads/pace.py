@@ -36,12 +36,13 @@ _LOG_INTERVAL: Final = 60.0
 
 
 class Pace:
-    """Limits how fast a pool starts threads, while its threads delay the event loop.
+    """Slows down the start of new threads while the pool's running threads keep the event loop from getting the GIL.
 
-    It allows every start until `is_on` is set, which needs a loop in real time.
+    It allows every start until `is_on` is set. Set that only for an event loop that runs in real time, not in the
+    virtual time of a test.
 
     Args:
-        on_look: is called when a job that was refused may now be allowed.
+        on_look: is called when a job that was not allowed to start may be allowed now.
     """
 
     def __init__(self, on_look: Callable[[], None]) -> None:

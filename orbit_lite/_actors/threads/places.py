@@ -18,11 +18,12 @@ _GROWTH: Final = 8
 
 
 class Places:
-    """The waiting and running jobs of one `Lane` of the thread pool. It chooses the next job to start.
+    """The waiting and running jobs of one kind of work (`Lane`) in the thread pool. It chooses the next job to start.
 
     Args:
-        size: how many jobs work at a time.
-        is_strict: never exceed `size`, even if a queue then has no thread at all.
+        size: how many jobs normally work at a time. More may start, for example so that each workflow queue has at
+            least one thread.
+        is_strict: make no such exception to `size`, even if a workflow queue then has no thread at all.
     """
 
     def __init__(self, size: int, *, is_strict: bool = False) -> None:

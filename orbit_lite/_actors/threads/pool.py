@@ -224,8 +224,8 @@ class Threads:
     async def quiet(self, timeout: float) -> None:
         """Wait at most `timeout` seconds for the threads of abandoned calls, and for killed worker processes, to end.
 
-        Other jobs are not waited for. Their step or scheduled call runs again, so letting them finish would repeat
-        their effect.
+        The threads of workflow steps and scheduled calls are not waited for. That work will be run again in any case.
+        If its thread were given the time to finish, its effects would happen twice.
         """
         late = [job.done for job in self._started if job.is_abandoned and job.lane in (Lane.CALLER, Lane.WORKER)]
         if timeout > 0 and late:

@@ -25,10 +25,13 @@ CANCELLED = "a call of it was cancelled"
 
 
 def is_abandoned(error: BaseException) -> bool:
-    """Return whether an error means that the caller stopped waiting for a transaction's call on another node.
+    """Return whether an error means that the caller itself has stopped waiting for a transaction's call.
 
-    The transaction's coordinator may have seen the call succeed, so the caller must report the flaw `CANCELLED` to it.
-    A timeout that the coordinator itself has sent comes with metadata, and does not count.
+    That is so for a cancellation, and for a timeout on the caller's side. The transaction's coordinator, on another
+    node, may have seen the same call succeed. So the caller must report `CANCELLED` to the coordinator, which then does
+    not commit.
+
+    A timeout that the coordinator has sent does not count. Such a timeout is recognised by its metadata.
     """
     if isinstance(error, TimeoutError):
         return error.executed is not Executed.NO and not error.metadata
@@ -146,9 +149,10 @@ class Coordinator:
             self.flaw = flaw
 
     def hold(self, held: Held) -> None:
-        """Record the lock and the uncommitted change that the transaction's attempt has at an actor.
+        """Record a node's report that the attempt has locked an actor, with its uncommitted change of that actor.
 
-        If this shows that an earlier lock was lost, the attempt can no longer commit.
+        The report may show that the node has lost a lock which the attempt took earlier. The attempt can then no longer
+        commit.
         """
         if self.homes.setdefault(held.home, held.lock) != held.lock:
             self._note(f"node {held.home} lost its locks")
@@ -170,10 +174,13 @@ class Coordinator:
             self._held[change.actor] = held
 
     def begin_nested(self, transaction: str, begun: int) -> Outcome:
-        """Begin a nested transaction whose id has not committed, and return its outcome within this attempt.
+        """Begin a nested transaction, unless this attempt has already completed one with the same id.
 
-        The outcome is "committed", with the result, if the nested transaction has already ended in this attempt.
-        Otherwise it is "not committed".
+        The caller has checked that the id has not committed in the cluster.
+
+        Returns:
+            A committed outcome with the earlier result, if this attempt has already completed the nested transaction.
+            Otherwise an outcome that is not committed, which tells the caller to run the nested transaction.
 
         Raises:
             TransactionAborted: the attempt cannot commit.
@@ -257,7 +264,7 @@ class Coordinator:
         return None if is_sound or self._is_final else self.refusal()
 
     def refusal(self) -> TransactionAborted:
-        """Return the error for calls that come too late, and for a commit that is impossible."""
+        """Return the error that says why this attempt can no longer make calls or commit."""
         problem = self.flaw or f"it is {self.state.value}"
         return TransactionAborted(f"transaction {quote(self.attempt.id)}: {problem}", retryable=not self._is_final)
 

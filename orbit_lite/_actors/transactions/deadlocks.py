@@ -65,9 +65,10 @@ def _priority(wait: Wait) -> tuple[bool, int, str, float, str, int]:
 
 
 def asks(trail: Trail, *queries: int) -> bool:
-    """Return whether a probe's trail only asks one of these questions, instead of searching for a deadlock's victim.
+    """Return whether a search through waiting calls only asks one of the questions `queries`.
 
-    For example, `ANY_WAIT` asks whether a call waits for anything.
+    The messages of the deadlock search are also used to ask questions, and then end no call. For example, `ANY_WAIT`
+    asks whether a call waits for anything. The first entry of the search's `trail` holds the question.
     """
     return bool(trail.waits) and trail.waits[0].number in queries
 
@@ -191,10 +192,13 @@ class DeadlockDetector:
         return None
 
     def _calls_of(self, whom: ActorCall | TransactionContext | str) -> Sequence[ActorCall | Forwarded]:
-        """Return the calls that a running call has made, the calls of a transaction, or the calls with an id.
+        """Return the calls in flight that belong to `whom`.
 
-        All searches in one round of the event loop share one pass over the calls: an overloaded node has many searches
-        and many calls.
+        For a running call, these are the calls that it has made. For a transaction, they are its calls. For a string,
+        they are the calls with that id.
+
+        The lookup table is built once for each iteration of the event loop, and all deadlock searches share it. An
+        overloaded node has too many searches and calls to scan all calls for each search.
         """
         if self._known is None:
             self._known = {}
@@ -232,7 +236,8 @@ class DeadlockDetector:
     async def _follow_here(self, call: ActorCall, trail: Trail) -> Trail | None:
         """Continue a deadlock search at a call on this node. Return the cycle that it finds, or None.
 
-        If the probe only asks a question (see `asks`), return its trail for yes, and None for no.
+        Some searches only ask a question, such as whether a call waits for anything; see `asks`. For them, a returned
+        trail means yes, and None means no.
         """
         if asks(trail, ANY_WAIT) and self.is_outage():
             return trail  # its caller may still reach the database, and must get this node's error, which says why
@@ -280,9 +285,10 @@ class DeadlockDetector:
         return cycle
 
     def waits_here(self, call: ActorCall) -> bool:
-        """Return whether a call waits on this node for something that will end.
+        """Return whether a call is waiting on this node, and can expect that wait to end.
 
-        Return False if the call may be deadlocked, so that its time limit runs and ends it.
+        A step's call gets more time while this is True. So the result is False for a call that may be deadlocked: its
+        time limit must expire to end the deadlock.
         """
         if self._waits_for_cluster(call):
             return True
@@ -291,18 +297,20 @@ class DeadlockDetector:
         return call.is_waiting and not call.is_over and not (look is not None and look.is_stuck)
 
     def _waits_for_cluster(self, call: ActorCall) -> bool:
-        """Return whether a call is late only because the cluster is busy with other placements of actors, or commits.
+        """Return whether a call is slow only because it waits for the cluster to place its actor, or to commit.
 
-        The result is True only while this node has its lease, which shows that the cluster works.
+        The cluster must be busy, not broken. So the result is True only while this node has its lease, which shows that
+        the cluster works.
         """
         if not call.needs_cluster or call.is_over:
             return False
         return asyncio.get_running_loop().time() >= call.late_at and self.has_lease()
 
     def _query(self, goal: AddressableReference, number: int) -> Trail:
-        """Return the trail for a probe that only asks the question `number`, such as `ANY_WAIT`, and ends no call.
+        """Return the initial trail for a search that only asks the question `number`, such as `ANY_WAIT`.
 
-        The trail begins with a dummy wait in the future. As the latest wait, the dummy is the victim of any cycle.
+        Such a search must not end any call. A search that finds a cycle ends the wait that began last. So this trail
+        begins with a dummy wait whose start lies in the future, and the dummy is chosen instead of a real call.
         """
         return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
 
@@ -318,7 +326,10 @@ class DeadlockDetector:
         return await self.any_waits([call], self._query(call.reference, ANY_WAIT))
 
     async def any_waits(self, calls: Iterable[ActorCall], query: Trail) -> bool:
-        """Return whether any of the calls, or a call that it has caused, waits. Nodes that fail are skipped."""
+        """Return whether any of these calls is waiting instead of running, or has led to a call that is waiting.
+
+        The calls are followed to other nodes. If such a node does not answer, the call counts as not waiting.
+        """
         for call in [*calls]:
             with suppress(OrbitError):
                 if not call.is_over and await self._follow(call, query):

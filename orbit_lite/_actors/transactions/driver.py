@@ -173,7 +173,11 @@ class Transactions:
             await asyncio.sleep(_DRAIN_POLL)
 
     def cut_off(self) -> None:
-        """Make each running `transact` fail with DrainingError at its next call, unless its commit is proposed."""
+        """Abort the transactions that `transact` is running, because the node shuts down.
+
+        Each fails with DrainingError when it next calls an actor. A transaction that has already sent its commit to the
+        log is not aborted.
+        """
         runs = list(filter(None, self._functions.values()))
         self._functions.clear()
         for run in runs:
@@ -215,9 +219,10 @@ class Transactions:
         return without_stamp(outcome)
 
     async def settle(self, transaction: str) -> Outcome:
-        """Return how a transaction ended, and abort its attempts that still run.
+        """Return how a transaction has ended, and abort those of its attempts that are still running.
 
-        A later retry of the transaction may still commit, which `outcome` would prevent.
+        A new attempt of the transaction may still commit afterwards. The method `outcome` differs in that it also
+        prevents this.
         """
         return await self.recall(transaction) or await self.records.settle(transaction)
 
@@ -418,7 +423,10 @@ class LocalRun:
         return TransactionView.of(self.attempt, self.state.value, self._coordinator.actors)
 
     def enlist(self, actor: OwnActor, held: Held) -> None:
-        """Include the actor whose method began the transaction. The attempt has already locked it."""
+        """Make the actor whose method has begun this transaction a participant of the transaction.
+
+        The actor must already be locked for this attempt, and `held` describes that lock.
+        """
         self._enlisted = actor
         self._coordinator.hold(held)
 
@@ -628,7 +636,11 @@ class LocalRun:
                 self._transactions.report(home, self.attempt, self._coordinator.changes_at(home))
 
     async def _end_reading(self, result: str) -> Outcome:
-        """End a transaction's attempt that has only read. Its reads are consistent if its locks lasted until now."""
+        """End an attempt that has changed nothing, by releasing its locks.
+
+        Its reads are consistent only if it has kept all its locks until now. So raise TransactionAborted if a node has
+        lost one of them.
+        """
         self._transactions.forget(self.attempt, is_aborted=True)
         is_whole = await self._transactions.roll_back(self._coordinator.homes, self.attempt)
         self._coordinator.decide(is_committed=is_whole)

@@ -114,9 +114,13 @@ async def transact_in(
 async def _enlist(
     cells: Mapping[AddressableReference, Cell], locks: Locks, turn: Turn, run: LocalRun, *, is_task: bool
 ) -> OwnActor | None:
-    """Lock the actor whose method has begun a transaction, and return the coordinator's handle on that actor.
+    """Make the actor whose method has begun a transaction take part in that transaction, and lock the actor.
 
-    First wait until the actor's earlier commits are decided. Return None if the actor cannot join the transaction.
+    This first waits until the actor's earlier commits have succeeded or failed.
+
+    Returns:
+        The object through which the transaction's coordinator reaches the actor. None if the actor cannot take part,
+        for example because its method has already returned.
     """
     turns = turn.turns
     while not turn.has_failed and (turns.commits.undecided or (turns.enlistment and turns.enlistment.turn is turn)):
@@ -145,17 +149,23 @@ class OwnActor(Enlistment):
         turn.turns.wake()
 
     def before_call(self, reference: AddressableReference) -> None:
-        """Abort the attempt if a task of the actor runs the transaction, and is about to call that same actor."""
+        """Check a call that the transaction is about to make, and abort the attempt if the call must wait.
+
+        That is so if a task that the actor's method has started runs the transaction, and the call goes to that same
+        actor. The transaction is then retried after the method has ended.
+        """
         if self._is_task and reference == self._cell.reference:
             self.calls_own_actor = True
             self._wound()
 
     def written(self, *, is_commit: bool) -> Held:
-        """Return the actor's lock, with the changes that the method has made so far, for the transaction's commit.
+        """Return the actor's part of the transaction's commit: its lock, and the changes its method has made so far.
+
+        If the commit changes any actor, the call of this method counts as executed from then on, although the method
+        has not returned yet.
 
         Args:
-            is_commit: whether the transaction changes anything else. If it changes this actor or anything else, the
-                call of the method counts as having taken effect.
+            is_commit: whether the transaction changes anything besides this actor.
         """
         if not self._is_locked:  # else no rollback would take back what the actor proposes
             raise TransactionAborted("the actor that began the transaction lost its lock", retryable=True)

@@ -157,10 +157,13 @@ class Locks:
                 self._settled(attempt, is_committed=False)
 
     def _settled(self, attempt: TransactionContext, *, is_committed: bool) -> None:
-        """Unlock the actors of an attempt whose end the log has decided. If they may have missed a commit, reload them.
+        """Unlock the actors of an attempt that the log has committed or aborted, if they are still locked.
 
-        Actors miss a commit if the coordinator's message is lost, or if the entry comes in a snapshot. Also, a commit
-        that the store has forgotten looks like an abort.
+        If the attempt has committed, these actors have missed its changes, so they must reload their state. That
+        happens if the coordinator's message was lost, or if the commit reached this node as part of a snapshot.
+
+        They also reload after an abort if their locks are old. The store remembers a commit only for a limited time,
+        and afterwards reports it like an abort.
         """
         if (holding := self._held.get(attempt.id, {}).get(attempt)) is None:
             return
@@ -172,9 +175,10 @@ class Locks:
     # ------------------------------------------------------------ stuck locks
 
     def ask_now(self, attempt: TransactionContext) -> None:
-        """Ask the coordinator at once whether a transaction's attempt still runs.
+        """Ask the coordinator at once whether an attempt that has locks here is still running.
 
-        The message that ended the attempt may have arrived here before the attempt's last call.
+        The message that ended the attempt may have overtaken the attempt's last call. That call has then taken a lock
+        which no later message will release.
         """
         if (holding := self._held.get(attempt.id, {}).get(attempt)) is not None and not holding.is_asked:
             holding.is_asked = True

@@ -32,12 +32,13 @@ def _tentative(cell: Cell, locks: Locks, result: object, name: str) -> Tentative
 
 
 def _held(cell: Cell, locks: Locks, turn: int, change: Change | None = None) -> Held:
-    """Return the report for the coordinator: the transaction's lock on the actor, and its tentative change.
+    """Build the report that tells a transaction's coordinator of its lock on an actor, and of its uncommitted change.
 
     Args:
         cell: the locked actor.
         locks: the locks of this node.
-        turn: orders the reports about one actor, the highest being the latest; 0 if the call has not returned.
+        turn: a sequence number. Of several reports about one actor, the coordinator keeps that with the highest number.
+            It is 0 if the call has not returned.
         change: the change to report. By default it is taken from the actor.
     """
     holder = cell.mailbox.holder
@@ -56,6 +57,9 @@ def lock_for(cell: Cell, locks: Locks, transaction: TransactionContext) -> Held:
 
 
 def propose(cell: Cell, locks: Locks, turn: Turn, *, is_commit: bool) -> Held:
-    """Return the actor's lock and its running method's changes, to commit a transaction that the method has begun."""
+    """Return an actor's part in the commit of a transaction that the actor's own running method has begun.
+
+    That part is the transaction's lock on the actor, and the changes that the method has made so far.
+    """
     change = None if cell.durable is None else cell.durable.propose(turn, is_commit=is_commit)
     return _held(cell, locks, cell.calls + 1, change)

@@ -61,5 +61,8 @@ class OtherCoordinators(Protocol):
         ...
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """Tell a node what the attempt has committed for its actors; see `Records.reports_commits`."""
+        """Tell a node that an attempt has committed, and which changes it has made to that node's actors.
+
+        This is needed only if the store does not itself notify all nodes of commits; see `Records.reports_commits`.
+        """
         ...

@@ -63,7 +63,10 @@ class Run(Joined, Protocol):
         ...
 
     async def abandon(self) -> None:
-        """End the attempt without waiting, and undo it unless its commit is proposed. This is always called last."""
+        """Clean up the attempt without waiting for other nodes. This is the last method called on every attempt.
+
+        The attempt is rolled back, unless its commit has already been sent to the log.
+        """
         ...
 
 
@@ -79,19 +82,20 @@ async def run_transaction(
     queued: Callable[[], float] = lambda: 0.0,
     limits: list[asyncio.Timeout] | None = None,
 ) -> _Result:
-    """Run a function as a transaction, again and again until an attempt commits. Return that attempt's result.
+    """Run a function as a transaction, and retry until an attempt commits. Return that attempt's result.
 
     Args:
-        begin: starts an attempt. It takes `since` of the first attempt.
+        begin: starts an attempt. It gets the start time of the first attempt (`Run.since`), or None at first.
         function: the transaction's function.
         args: its arguments.
-        id: the id that the caller has chosen, if any. Then the cluster keeps the result, and returns it when the same
-            id comes again.
-        settle: calls `Records.settle` for that id; None without an id.
-        timeout: seconds for all attempts.
+        id: the id that the caller has chosen, if any. Then the cluster saves the result, and returns it when the same
+            id is used again.
+        settle: returns whether that id has committed, and aborts its running attempts; None without an id.
+        timeout: the seconds for all attempts together.
         may_retry: takes the number of failed attempts, and returns whether to make another.
-        queued: returns the seconds that the last `begin` has waited for its turn, which do not count as time used.
-        limits: a list that holds the running attempt's timeout, so that it can be extended; see `Waits.limits`.
+        queued: returns the seconds that the last `begin` has spent waiting. They are added to the time limit.
+        limits: a list into which each attempt puts its timeout while it runs, so that other code can extend that
+            timeout; see `Waits.limits`.
     """
     is_named = settle is not None
     form = result_form(function) if is_named else None
@@ -138,7 +142,10 @@ async def run_nested(
     id: str | None,
     timeout: float | None,
 ) -> _Result:
-    """Run a function as a part of an enclosing transaction, which cannot commit unless the function returns."""
+    """Run a function as a nested transaction, whose changes commit together with the enclosing transaction.
+
+    If the function raises or times out, the enclosing transaction can no longer commit.
+    """
     outer.check("a transaction")
     run, limit = outer.run, asyncio.timeout(timeout)
     outer.nested += 1
@@ -189,10 +196,13 @@ async def _begin(
 
 
 async def _last_word(error: Exception, settle: Callable[[], Awaitable[Outcome]] | None, form: Form | None) -> Any:
-    """Raise a transaction's error, unless an earlier run with the same id has committed: then return its result.
+    """Handle a transaction that has failed: raise `error`, or return the result of an earlier commit of its id.
 
-    The earlier run may have committed without this node's knowledge, and so have caused the error. If it has not
-    committed yet, `settle` makes sure that it never will, because the caller is told that nothing has changed.
+    The same transaction id may have been submitted before, and may have committed without this node's knowledge. That
+    commit may even be the cause of `error`.
+
+    `settle` finds out. If the id has not committed, `settle` also makes sure that the earlier attempts never will. That
+    is needed because `error` tells the caller that nothing has changed.
     """
     if settle is None or isinstance(error, TransactionInDoubt):
         raise error

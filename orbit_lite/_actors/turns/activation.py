@@ -29,12 +29,12 @@ _NOTHING: Mapping[str, str] = {}
 
 
 class Activation:
-    """The bookkeeping of one activation: the actor's saved state, and the changes that still need a commit.
+    """The bookkeeping for one stay of a durable actor in memory: its saved state, and its uncommitted changes.
 
     Args:
         actor: the actor that was activated.
-        claimed: the actor's record, as the claim returned it.
-        state: the claimed state, encoded as the actor's class writes it today.
+        claimed: the actor's saved record, as the store returned it when this node took the actor over.
+        state: the state from that record, encoded again with the current version of the actor's class.
         now: the event loop's time.
     """
 
@@ -126,7 +126,10 @@ class Activation:
         self.buffer.keep()
 
     def take_back(self) -> None:
-        """Make a running method's changes tentative again after `keep`. The calls that it has scheduled stay."""
+        """Undo `keep` for a method that is still running, so that its changes count as unfinished again.
+
+        The calls that the method has scheduled are not dropped.
+        """
         self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
 
     def roll_back(self) -> None:
@@ -161,7 +164,11 @@ class Activation:
         )
 
     def accept(self, change: Change, *, now: Callable[[], float]) -> None:
-        """Make a change that is being committed the basis for the next change. If it gets lost, the activation ends."""
+        """Note that a change is on its way to the log, so that the next change builds on it.
+
+        This does not wait for the commit. If the commit fails, the whole activation ends, so nothing has to be undone
+        here.
+        """
         self.version, self.answers = change.version, _NOTHING
         self.saved = self.state = change.state
         if self.keys is not None:
