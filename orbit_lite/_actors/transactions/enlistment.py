@@ -161,8 +161,8 @@ class OwnActor(Enlistment):
     def written(self, *, is_commit: bool) -> Held:
         """Return the actor's part of the transaction's commit: its lock, and the changes its method has made so far.
 
-        If the commit changes any actor, the call of this method counts as executed from then on, although the method
-        has not returned yet.
+        If the commit changes any actor, the call of the actor's method counts as executed from then on, although that
+        method has not returned yet.
 
         Args:
             is_commit: whether the transaction changes anything besides this actor.
