@@ -76,7 +76,11 @@ class _Directory:
 
 
 class _Invoker:
-    """Adapts an invoker of the deprecated form, which takes arguments in their wire form and returns Python values."""
+    """Wraps a deprecated invoker (an object that sends actor calls to other nodes) in the current interface.
+
+    A deprecated invoker expects the arguments exactly as they are sent on the wire, and returns the result as a Python
+    value. So this class converts the arguments where needed, and encodes the result as JSON text.
+    """
 
     def __init__(self, system: ActorSystem, old: Any) -> None:
         self._system = system

@@ -47,7 +47,11 @@ def _home(placement: Placement, hosts: tuple[NodeId, ...], actor: AddressableRef
 
 
 class Membership(MemberTable):
-    """A table of members that is a NodeResolver, too. A node's incarnation grows with each start."""
+    """A deprecated table of the cluster's members that also implements `NodeResolver`.
+
+    It expects a node's incarnation number to grow with each start of the node, and ignores announcements with a lower
+    number than it knows.
+    """
 
     @deprecated("use AnnouncedDirectory, and its table")
     def __init__(

@@ -45,7 +45,10 @@ class LocalLease:
         self._timer: asyncio.TimerHandle | None = None
 
     def permit(self) -> int | None:
-        """Return a counter that grows whenever an actor may have left this node, or None without a valid lease."""
+        """Return None if this node has no valid lease, and otherwise a counter.
+
+        The counter grows whenever this node may have lost the right to run one of its actors.
+        """
         end = self._ends
         return self.number if end is not None and (self._now() < end or self.assured()) else None
 

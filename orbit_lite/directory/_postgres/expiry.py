@@ -14,14 +14,15 @@ __all__ = ["Expiry"]
 
 
 class Expiry:
-    """Tracks which leases are overdue in the database, and when this node may delete each.
+    """Tracks the leases that have run out by the database's clock, and decides when this node may delete each.
 
-    Times named `now` are seconds of the node's monotonic clock.
+    Nobody can renew a lease while the database is down. So after such an interruption, the holders get a grace period
+    in which to renew. Arguments named `now` are seconds of this node's monotonic clock.
 
     Args:
-        max_gap: if the database's clock advances by more seconds between two polls, the database was interrupted or its
-            clock was set.
-        grace: seconds that the holders of leases get after an interruption.
+        max_gap: the most seconds by which the database's clock normally advances between two polls. A larger step
+            counts as an interruption: the database was down, or its clock was set.
+        grace: the length of the grace period, in seconds.
     """
 
     def __init__(self, max_gap: float, grace: float) -> None:

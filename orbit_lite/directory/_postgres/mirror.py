@@ -61,12 +61,15 @@ class Mirror:
         return entry
 
     def news_in(self, rows: Sequence[Change], server: str) -> Sequence[Change] | None:
-        """Return the changes that this copy lacks, or None if it may have missed some.
+        """Return those of the polled `rows` that this in-memory copy of the keys has not applied yet.
+
+        Return None if the copy may have missed changes that are not among the rows. That includes rows from another
+        database server than before, because that server may have lost changes. Other nodes may have acted on such a
+        change although this copy never saw it.
 
         Args:
-            rows: the log from this copy's revision on.
-            server: identifies the server that gave the rows. Another server may have lost changes that this copy never
-                saw, but that other nodes have acted on.
+            rows: the rows of the change log, beginning with the last row that this copy has applied.
+            server: identifies the database server that returned the rows.
         """
         if server != self._server:
             return None

@@ -112,7 +112,10 @@ class PostgresKeys:
                     return mirror.position.revision
 
     async def grant(self, seconds: int) -> int:
-        """Create a lease, and return its id. The id is random, since a failover may set a counter back."""
+        """Create a lease that lasts `seconds`, and return its id.
+
+        The id is a random number. A counter could repeat an id, because a database failover may set it back.
+        """
         lease = _random_id()
         async with self._call():
             await self._tables.grant(lease, seconds)

@@ -83,8 +83,9 @@ class Poll(NamedTuple):
     """The database's answer when a node polls it for changed keys and expired leases.
 
     Attributes:
-        rows: the log from the revision that the node knows. The row of that revision lacks its value.
-        overdue: the leases that have run out.
+        rows: the rows of the change log, beginning with the last row that the node already knows. That first row is
+            returned without its value.
+        overdue: the ids of the leases that have run out.
         clock: the database's clock, in seconds.
     """
 
@@ -169,7 +170,7 @@ class Tables:
         return bool(await self._run(_RENEW, lease=lease))
 
     async def drop_lease(self, lease: int, last: Position) -> None:
-        """Delete a lease if it is still overdue, and the log still ends at `last`."""
+        """Delete an expired lease, unless it was renewed meanwhile or any key has changed since the log row `last`."""
         await self._run(_DROP_LEASE, lease=lease, last=last.nonce)
 
 

@@ -104,7 +104,7 @@ class AnnouncedDirectory:
         return home
 
     def permit(self) -> int:
-        """Return a number that grows whenever actors may have moved to other nodes."""
+        """Return a counter that grows whenever the members change in a way that may move actors to other nodes."""
         return self.table.moves
 
     def epoch_of(self, reference: AddressableReference) -> int | None:

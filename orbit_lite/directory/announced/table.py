@@ -36,7 +36,7 @@ FORGOTTEN_AFTER = 20
 
 
 class Observation(enum.Enum):
-    """What `MemberTable.observe` has learned from a node's answer."""
+    """The result of `MemberTable.observe`: whether the node that has answered is new, already known, and so on."""
 
     JOINED = "joined"
     """An unknown node, or a known one that has restarted."""
@@ -240,10 +240,12 @@ class MemberTable:
         )
 
     def other_address(self, info: NodeInfo) -> str | None:
-        """Return the address under which the node's id is already known, if that differs from `info.url`.
+        """Return the address that the table knows for the node id `info.id`, if it differs from `info.url`.
 
-        A node that answers at the returned address with this id has priority. Return None if no other address is known,
-        or if the configuration names `info.url`.
+        The caller uses this to detect two nodes with one id. If a node with that id still answers at the known address,
+        that node keeps the id.
+
+        Return None if no other address is known, or if `info.url` is the configured address of that node.
         """
         configured, member = self._seeds.get(info.id), self._members.get(info.id)
         address = configured if member is None else member.info.url
@@ -254,7 +256,7 @@ class MemberTable:
         return url in self._by_url
 
     def is_of_ours(self, addressable_type: str) -> bool:
-        """Return whether this node announces the actor type, even if it is draining or stopped."""
+        """Return whether this node's description lists the actor type, even if the node is draining or stopped."""
         return self._self is not None and addressable_type in self._self[0].capabilities.addressable_types
 
     def address_of(self, node_id: NodeId) -> str | None:

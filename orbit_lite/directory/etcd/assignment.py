@@ -10,12 +10,15 @@ __all__ = ["assign"]
 
 
 def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
-    """Return the owner that each partition should have.
+    """Return the owner that each of the directory's partitions should have.
 
-    The members' numbers of partitions differ by one at most, unless a vanished node may still run actors.
+    Partitions are spread evenly: no candidate gets more than one partition more than another. But they are not
+    rebalanced while a node whose key has vanished may still run actors, because a new owner would have to wait for that
+    node.
 
     Args:
-        unix_time: the lower bound for new terms. It lets terms, and so epochs, grow even after etcd has lost them.
+        unix_time: the current time, which is the lowest term that a new owner can get. So terms keep growing even if
+            etcd has lost the earlier terms. Actors' epochs are derived from terms, and so keep growing too.
     """
     shares: dict[int, list[int]] = {registration: [] for registration in _candidates(view)}
     if not shares:
@@ -40,9 +43,9 @@ def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
 
 
 def _candidates(view: View) -> list[int]:
-    """Return the registration ids of the members that may own partitions.
+    """Return the registration ids of the members that may own partitions, the most recently started first.
 
-    The youngest members come first, because a rolling upgrade has restarted them already.
+    That order prefers the members that a rolling upgrade has restarted already, and so will not restart again.
     """
     members = sorted(view.live.values(), key=lambda member: member.seniority, reverse=True)
     active = [member for member in members if member.info.status is NodeStatus.ACTIVE]

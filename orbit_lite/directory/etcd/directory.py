@@ -95,7 +95,10 @@ class EtcdDirectory:
     # ------------------------------------------------------------ start and stop
 
     def start(self) -> None:
-        """Start registering this node in the background. `permit` returns a number once the node is registered."""
+        """Start the background tasks that register this node, and return without waiting for them.
+
+        `permit` returns None until the node is registered.
+        """
         info = self._host.info
         self._node_id, self._most_holdings = info.id, most_holdings(info)
         self.spawn(self.session.follow(), "follow the keys")
@@ -253,10 +256,15 @@ class EtcdDirectory:
             self._old_cache.pop(reference, None)
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        """Return the node where the actor lives, or will. If that is this node, it may run the actor now.
+        """Return the node that hosts the actor, or that is chosen to host it.
 
-        Raises AddressableNotFound when no node hosts its type, OverloadedError when this node holds too many actors,
-        DrainingError when the directory stops meanwhile, PlacementUnavailable when the wait for a home takes too long.
+        If the result is this node, then this node may run the actor now.
+
+        Raises:
+            AddressableNotFound: no node hosts the actor's type.
+            OverloadedError: too many actors are placed on this node.
+            DrainingError: the directory was stopped during the call.
+            PlacementUnavailable: placing the actor takes too long.
         """
         # One question at a time for each actor: the answer to a second one might arrive after the actor's release.
         return self.known_home(addressable) or await self._placing.ask(addressable)
@@ -315,12 +323,15 @@ class EtcdDirectory:
 
     @property
     def _doubt(self) -> str:
-        """The reason why this node sends no calls to the other members yet; empty if it does send calls.
+        """The reason why this node does not call the other members yet, or an empty string if it may call them.
 
-        The directory's keys may have been copied from another cluster, so that the listed members belong to that
-        cluster. Such members refuse this node's membership token, but members of earlier releases check no tokens.
-        The doubt ends after a lease, within which copied keys expire. It also ends when a member vouches for the keys
-        (`View.vouch`), which proves that they are no copy.
+        The directory's keys may have been copied from another cluster. The members that they list would then belong to
+        that cluster. Normally such members refuse this node's calls, because each call carries a membership token that
+        identifies its cluster. But members of earlier releases do not check tokens, so this node waits if such a member
+        is listed.
+
+        The wait ends after one lease duration, since copied keys expire within that time. It ends earlier if a member
+        confirms the keys (`View.vouch`), which proves that they are no copy.
         """
         if (
             self._was_settled
@@ -377,9 +388,10 @@ class EtcdDirectory:
 
     @property
     def cold_start(self) -> str:
-        """The reason why this node's directory partitions place no actors yet after a start; empty if they do.
+        """The reason why this node, having just started, cannot place actors yet; an empty string once it can.
 
-        Waits that the failure of a node causes are not reported here.
+        This concerns the directory partitions that this node owns or is about to own. A later wait, which is caused by
+        the failure of another node, is not reported here.
         """
         if self._view.blind_until is None:
             return ""
@@ -389,9 +401,10 @@ class EtcdDirectory:
         return next((table.waits for table in self.partitions.tables.values() if not table.is_complete), self._doubt)
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """Give up this node's placement of the actor, and tell the owner of the actor's partition.
+        """Give up this node's right to run the actor, and tell the node that owns the actor's directory partition.
 
-        If the owner does not answer, it keeps sending the actor's calls here until the periodic sweep reaches it.
+        If that owner does not answer, it keeps directing the actor's calls to this node. The periodic `_sweep` then
+        tells the owner again later.
         """
         self._drop(reference, epoch)
         try:

@@ -43,12 +43,15 @@ def member_key(node_id: NodeId) -> str:
 class Member:
     """One registration of a node, as its key in etcd describes it.
 
+    A registration lasts from when the node registers until it stops or loses its lease.
+
     Attributes:
         life: the id of the registration, which is the id of its lease in etcd.
-        incarnation: grows with each start of the process.
-        ended: the id of an earlier registration of this process, which runs no actors any more; 0 if there is none.
+        incarnation: a number that grows with each start of the node's process.
+        ended: the id of an earlier registration of the same process, whose actors have all stopped; 0 if there is none.
         storage: identifies where the node keeps durable state; empty if it keeps none.
-        longest_lease: the longest lease, in seconds, of all nodes that may still run actors, as far as this node knows.
+        longest_lease: the longest lease duration, in seconds, among all nodes that may still be running actors, as far
+            as this node knows.
     """
 
     info: NodeInfo
@@ -77,11 +80,12 @@ class Member:
 
 
 class Owner(NamedTuple):
-    """The owner of a partition.
+    """The node that is responsible for one partition of the directory, and so tracks where its actors run.
 
     Attributes:
-        life: the id of the owning node's registration.
-        term: grows with each new owner, and is at least the Unix time in seconds.
+        life: the id of the owning node's registration in etcd.
+        term: a number that grows with each change of owner. It is never below the Unix time, in seconds, at which the
+            owner was assigned.
     """
 
     life: int

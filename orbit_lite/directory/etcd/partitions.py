@@ -32,9 +32,10 @@ _PAGE = 500
 
 
 def most_holdings(info: NodeInfo) -> int:
-    """Return how many actors may be placed on a node at once.
+    """Return how many actors the directory may place on a node at once.
 
-    That is more than its limit of active actors, because some actors are about to start or have just stopped.
+    The result is above the node's limit of active actors, because an actor is also placed on the node shortly before it
+    starts and shortly after it stops.
     """
     return 2 * (info.capabilities.max_addressables or 1_000_000) + 10_000
 
@@ -70,7 +71,11 @@ class Partitions:
         return self if member.life == self._life else self._connect(member.info.url)
 
     def follow(self) -> None:
-        """Drop the tables of the partitions that this node has lost, and start to rebuild its new partitions."""
+        """Update this node's placement tables after the owners of the partitions have changed.
+
+        Drop the tables of the partitions that this node no longer owns. For each partition that it has gained, start a
+        table in the background, by asking all members which actors they host.
+        """
         owners, registration = self._view.owners, self._session.holdings.life
         if owners is self._owners and registration == self._life:
             return
@@ -90,9 +95,9 @@ class Partitions:
                 self._rebuilds[owner] = self._spawn(self._rebuild(table), "rebuild partitions")
 
     async def purge(self) -> None:
-        """Delete the placements on nodes whose registrations have ended.
+        """Remove from this node's tables all actors whose hosts have left the cluster and can run no actors any more.
 
-        Yield to the event loop after each partition.
+        Other tasks get a turn after each partition.
         """
         if self._purged != self._view.endings:
             self._purged = self._view.endings
@@ -195,11 +200,14 @@ class Partitions:
         return True
 
     async def _eject(self, table: Table, registrations: Sequence[int]) -> None:
-        """Remove from the cluster the nodes that reach etcd, but have not answered this node for a whole lease.
+        """Expel nodes that still renew their leases in etcd, but have not answered this node for a whole lease.
 
-        Such nodes would keep every new owner of a partition waiting for their reports, so their keys are deleted. But
-        the fault may be this node's. Therefore it acts only if most members have answered, and it spares the members
-        that may have ejected this node earlier.
+        The new owner of a partition needs every member's list of actors, so such nodes would block each new owner.
+        Deleting their keys removes them from the cluster.
+
+        But the fault may lie with this node. So it expels nobody unless most members have answered it. And if this node
+        has lost its own lease earlier, it spares the nodes that were members then, since one of them may have expelled
+        it.
         """
         if len(table.reported) <= len(registrations):
             return

@@ -13,13 +13,13 @@ __all__ = ["Answer", "Host", "Page", "Peer", "Store"]
 
 
 class Answer(NamedTuple):
-    """A partition owner's answer to the question where an actor lives.
+    """The answer of a partition's owner to the question which node hosts an actor.
 
     Attributes:
-        life: the registration id of the actor's host, or of the node that should ask to become its host; 0 if there is
-            no such node yet.
-        epoch: the epoch under which the asking node may run the actor; 0 unless that node is the host.
-        waits: why the actor has no host yet.
+        life: the registration id of the actor's host; 0 if none is chosen yet. For an actor without a host, it may name
+            the chosen node, which becomes the host once it asks the same question itself.
+        epoch: the epoch under which the asking node may run the actor; 0 unless the asking node is the host.
+        waits: the reason why the actor has no host yet, as text for messages.
     """
 
     life: int = 0
@@ -82,20 +82,27 @@ class Peer(Protocol):
         ...
 
     def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
-        """Yield the actors that the node hosts under this registration in a new owner's partitions, in pages."""
+        """Yield, in pages, the actors that the called node hosts in these partitions.
+
+        Args:
+            owner: the new owner of the partitions, which needs the list.
+            registration: the id that the called node's current registration must have.
+        """
         ...
 
 
 class Store(Protocol):
-    """The keys of one cluster, in etcd or PostgreSQL. tests/directory/etcd/test_store.py is the contract.
+    """The interface to the keys of one cluster, which are stored in etcd or PostgreSQL.
 
-    Calls are linearizable, have a time limit, and raise OrbitError.
+    Each call is linearizable, has a time limit, and raises OrbitError if it fails. Every implementation must pass the
+    tests in tests/directory/etcd/test_store.py.
     """
 
     def follow(self) -> AsyncGenerator[tuple[Sequence[Entry], int], None]:
-        """Yield all keys, then each batch of changes, with the revision that they lead to.
+        """Yield all current keys, and then each batch of changes. Each item is (entries, the revision after them).
 
-        Never resumes a broken stream, since etcd may have been restored meanwhile.
+        If the stream of changes breaks, it is not resumed, because etcd may have been restored from a backup meanwhile.
+        The caller must call `follow` again.
         """
         ...
 

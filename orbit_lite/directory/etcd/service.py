@@ -25,8 +25,8 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
     """The gRPC service through which other nodes ask this node's directory.
 
     Args:
-        check_node: raises OrbitError unless a node of the cluster makes the call.
-        check_name: raises OrbitError unless the caller's certificate belongs to the node that it is called with.
+        check_node: raises OrbitError unless the caller is a node of this cluster.
+        check_name: takes a node id, and raises OrbitError unless the caller's certificate belongs to that node.
     """
 
     def __init__(

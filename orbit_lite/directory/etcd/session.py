@@ -243,10 +243,13 @@ class Session:
         self.holdings = Holdings(await self.store.grant(math.ceil(self.lease_duration * TTL)), self.view)
 
     def _check_storage(self) -> None:
-        """Raise OrbitError if a member keeps durable state in another store, or a key has a format that is too new.
+        """Raise OrbitError if this node cannot safely be a member together with the other members.
 
-        With another store, an actor that moves would lose its state. With an unreadable key, an actor could run both
-        here and on a member that this node cannot see.
+        There are two such cases:
+
+        - Another member keeps actors' durable state in a different store. An actor that moves would lose its state.
+        - A key in etcd has a format that is too new to read. It may describe a member that this node then cannot see,
+          so an actor could run both there and here.
         """
         storage = self._host.storage
         conflicts = [*self._newer.values()] + [
@@ -262,9 +265,10 @@ class Session:
         self._conflict_since = math.inf
 
     def _check_address(self) -> None:
-        """Raise ClusterError while another member has this node's address. One of the two could not be reached.
+        """Raise ClusterError if another member has the same address as this node.
 
-        The member may be a process that has died here under another name. Then its key expires in a moment.
+        Calls to that address could reach only one of the two. The other member may also be a dead process that ran at
+        this address under another node id. In that case its key soon expires, and the check passes again.
         """
         info = self._host.info
         for member in self.view.live.values():
@@ -346,9 +350,10 @@ class Session:
         self._lost(left)
 
     async def leave(self) -> None:
-        """Record in etcd that the node has stopped, and delete its key, so that other nodes need not wait a lease.
+        """Write the status STOPPED to this node's key in etcd, and then delete the key. Raises OrbitError.
 
-        All actors must have stopped before. Raises OrbitError.
+        Other nodes can then take over its actors at once, instead of waiting for its lease to run out. So call this
+        only after all actors have stopped.
         """
         registration = self.holdings.life
         info = dataclasses.replace(self._host.info, status=NodeStatus.STOPPED)
@@ -393,8 +398,8 @@ class Session:
 
 
 def _cause(error: Exception) -> str:
-    """Return the error's text without the part that differs between attempts.
+    """Return the error's text without the part about the next attempt, which differs each time.
 
-    Each change of this text would be logged as a change of the node's readiness.
+    Otherwise the text would change with every retry, and each change is logged as a change of the node's readiness.
     """
     return (error.message if isinstance(error, OrbitError) else str(error)).partition("; next attempt")[0]

@@ -15,7 +15,10 @@ __all__ = ["EtcdStore"]
 
 
 class EtcdStore:
-    """A `Store` in etcd. Its keys have a prefix that consists of the path of the client's URL and the cluster's id."""
+    """A `Store` that keeps the directory's keys in etcd.
+
+    All keys have the prefix `PATH/CLUSTER_ID/`. PATH is the path in the etcd client's URL, by default `/orbit-lite`.
+    """
 
     def __init__(self, etcd: Etcd, cluster_id: str) -> None:
         self.prefix = f"{etcd.config.prefix.rstrip('/') or '/orbit-lite'}/{percent_encoded(cluster_id, safe='')}/"

@@ -23,7 +23,10 @@ _NAMED = 3
 
 
 class Table:
-    """An owner's record of which node hosts each actor, for the partitions that the owner has received in one term."""
+    """The in-memory record of which node hosts each actor, kept by the owner of the actors' directory partitions.
+
+    One table covers the partitions that were assigned to the owner together, and so have the same `Owner.term`.
+    """
 
     def __init__(self, owner: Owner, partitions: Iterable[int], view: View, placement: Placement) -> None:
         self.owner = owner
@@ -41,9 +44,10 @@ class Table:
         self.check()
 
     def check(self) -> bool:
-        """Return whether the table lists all actors of its partitions.
+        """Return whether the table is complete, that is, lists all actors of its partitions.
 
-        It does once each node that may host actors from earlier owners of the partitions has reported its actors.
+        Earlier owners of the partitions may have placed actors on other nodes. So the table is complete only once each
+        such node has reported its actors, or can no longer be running any.
         """
         view = self._view
         if not self.is_complete:
@@ -79,10 +83,10 @@ class Table:
         return "the cluster waits one lease after it has found its directory, since nodes that it lacks may still run"
 
     def locate(self, actor: str, asker: int) -> Answer:
-        """Return the host of an actor in these partitions, and grant the actor a new epoch if the asker is that host.
+        """Return the node that hosts an actor, or is chosen to. If the asker is that node, give it a new epoch.
 
-        Only the chosen host creates an entry, by asking for the actor. So a call that never reaches the host leaves
-        nothing behind.
+        The table records a new placement only when the chosen node itself asks. Any other asker is only told which node
+        was chosen. So if its call never reaches that node, no unused placement stays in the table.
 
         Args:
             asker: the registration id of the asking node.
@@ -134,7 +138,9 @@ class Holding(NamedTuple):
 
 
 class Holdings:
-    """The actors that this node may run during one registration in the cluster.
+    """The actors that the directory has allowed this node to run, with their epochs.
+
+    They are valid for one registration of the node, that is, until the node stops or loses its lease.
 
     Attributes:
         life: the id of that registration.
@@ -146,19 +152,20 @@ class Holdings:
         self._view = view
 
     def accept(self, reference: AddressableReference, partition: int, owner: Owner, epoch: int) -> None:
-        """Record that the owner of the actor's partition has allowed this node to run the actor.
+        """Record that `owner`, the owner of the actor's partition, has allowed this node to run the actor.
 
-        Ignore the grant if the partition has a new owner by now, because this node may already have sent the new owner
-        a list of its actors that lacks this actor.
+        Do nothing if the partition has another owner by now. This node may already have sent that new owner its list of
+        actors, without this actor. The new owner could then place the actor a second time.
         """
         if self._view.owners[partition] == owner:
             self.actors[reference] = Holding(epoch, partition)
 
     def may_report(self, owner: Owner, registration: int) -> bool:
-        """Return whether this node may send the list of its actors to the new owner of a partition.
+        """Return whether this node may send the list of its actors to `owner`, the new owner of a partition.
 
-        The request must name this node's current registration. And this node's copy of the keys must show the new
-        owner, so that `accept` refuses the grants of earlier owners.
+        There are two conditions. `registration` must be the id of this node's current registration. And this node must
+        already have learned of the new owner from etcd. From then on, `accept` ignores actors from earlier owners, so
+        the list cannot miss any of those.
         """
         return registration == self.life and owner in self._view.owners
 

@@ -52,7 +52,11 @@ class View:
     # ------------------------------------------------------------ changes
 
     def replace(self, entries: Sequence[Entry], revision: int, now: float) -> list[NodeId]:
-        """Replace the view with a listing of all keys. Return the nodes whose keys vanished without a clean stop."""
+        """Replace the view's content with a complete listing of the keys in etcd.
+
+        Returns:
+            The former members whose keys are missing, and that have not announced before that they stopped.
+        """
         listed = {entry.key for entry in entries}
         deleted = [Entry(key, None, revision) for key in (*self._by_key, OWNERS) if key not in listed]
         lost = self.apply([*deleted, *entries], now)
@@ -64,7 +68,11 @@ class View:
         return lost
 
     def apply(self, entries: Iterable[Entry], now: float) -> list[NodeId]:
-        """Apply changes of keys in etcd's order. Return the nodes whose keys vanished without a clean stop."""
+        """Apply changes of keys, in the order in which etcd made them.
+
+        Returns:
+            The members whose keys were deleted, and that have not announced before that they stopped.
+        """
         lost = []
         for entry in entries:
             self.revision, content = entry.revision, entry.content
@@ -113,14 +121,16 @@ class View:
             self._senior = member
 
     def confirm(self, moment: float) -> list[NodeId]:
-        """Stop waiting for nodes whose keys have vanished, if their leases had certainly ended by `moment`.
+        """Mark as ended the nodes whose keys have vanished, and whose leases had certainly run out by `moment`.
+
+        Their actors may then be placed elsewhere.
 
         Args:
-            moment: when this node last saw that etcd still has the history of this view. The current time would not be
-                safe, because a restored etcd may have the key of a vanished node again.
+            moment: the last time at which this node verified that etcd had not been restored from a backup. The current
+                time would not be safe, because a restore may have brought back the key of a vanished node.
 
         Returns:
-            The ids of the nodes that left so long ago that the view forgets them now.
+            The ids of the nodes that left so long ago that the view now forgets them altogether.
         """
         if self.blind_until is not None and self.blind_until <= moment:
             self.blind_until = None
@@ -139,13 +149,15 @@ class View:
         return forgotten
 
     def vouch(self, term: int) -> None:
-        """Accept another node's assurance that only current members run actors.
+        """Accept another node's assurance that no former member still runs actors.
 
-        A node that has just joined then does not have to wait a lease for former members that it has never seen.
+        A node that has just listed the keys cannot know of members that vanished shortly before. Without this
+        assurance, it has to wait one lease duration for them.
 
         Args:
-            term: a term of a partition's owner that the other node knew. The assurance counts only if this term is
-                later than this view's listing of the keys.
+            term: the term of a partition's owner that the other node knew when it gave the assurance. The assurance is
+                ignored unless this term is newer than all terms in this view's last listing of the keys. With an older
+                term, the other node may not have seen everything that happened before that listing.
         """
         if term > self._listed_term:  # else that node may not know yet what happened before the listing
             self.blind_until = None
@@ -154,16 +166,19 @@ class View:
 
     @property
     def is_settled(self) -> bool:
-        """Whether only current members can be running actors: no node whose key has vanished may still run any."""
+        """Whether it is certain that no former member is still running actors."""
         return self.blind_until is None and not self.suspects
 
     @property
     def ownerless(self) -> int:
-        """The number of partitions whose owner is no member."""
+        """The number of directory partitions that have no owner, or whose owner has left the cluster."""
         return sum(owner.life not in self.live for owner in self.owners)
 
     def may_run(self, registration: int) -> bool:
-        """Return whether a current or former registration may still run actors."""
+        """Return whether the node with this registration id may still be running actors.
+
+        That is so for a current member, and for one lease duration after a member's key has vanished.
+        """
         return registration in self.live or registration in self.suspects
 
     def member(self, node_id: NodeId) -> Member | None:
@@ -190,6 +205,9 @@ class View:
 
 
 def _may_follow(before: Sequence[Owner], after: Sequence[Owner]) -> bool:
-    """Return whether the owners `after` may replace `before`: each changed owner has a term above all earlier terms."""
+    """Return whether `after` is a valid successor of `before`. Both list the owner of each partition.
+
+    It is valid if each owner that has changed has a higher term than every owner in `before`.
+    """
     latest = max(owner.term for owner in before)
     return all(new == old or new.term > latest for old, new in zip(before, after, strict=True))

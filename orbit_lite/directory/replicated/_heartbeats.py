@@ -39,9 +39,12 @@ _FEW_MEMBERS: Final = 7
 
 @dataclass(eq=False, repr=False)
 class Heartbeats:
-    """Runs one node's side of the heartbeat leases: as a lease holder, as a voter, and as the leader.
+    """Runs one node's part of the protocol in which heartbeats renew the nodes' leases.
 
-    Create it when the node starts, and `run` it.
+    The node sends heartbeats to the Raft voters to keep its own lease, and answers the heartbeats of other nodes. While
+    it is the leader, it also ends the leases of silent nodes.
+
+    Create this object when the node starts, and call `run`.
     """
 
     _log: RaftConsensus
@@ -123,7 +126,10 @@ class Heartbeats:
         return self._witness.silence(record.register, self._now()) if is_heard else None
 
     def follow(self, change: NodeChange | Resync) -> None:
-        """Count each changed registration as a heartbeat of its node, and forget the nodes that have left."""
+        """Handle a change in the directory's list of nodes.
+
+        A node's new `Register` entry counts as a heartbeat from that node. A node that has left is forgotten.
+        """
         changed = self._machine.nodes if isinstance(change, Resync) else {change.node_id: change.record}
         for node_id, record in changed.items():
             if record is None:
@@ -151,8 +157,8 @@ class Heartbeats:
     def _possible_voters(self) -> frozenset[NodeId]:
         """The members to which this node keeps a connection for heartbeats, even if they do not vote yet.
 
-        A new voter's answer may be needed for a majority at once, and connecting can take longer than a lease. In a
-        large cluster the set is empty.
+        As soon as such a member becomes a voter, this node may need its answer for a majority. Connecting only then
+        could take longer than the lease lasts. The set is empty in a cluster of more than `_FEW_MEMBERS` members.
         """
         members = self._log.get_cluster_nodes()
         return frozenset(members if len(members) <= _FEW_MEMBERS else ())
@@ -163,9 +169,9 @@ class Heartbeats:
         return is_late and self._wants_length and (self._registration.has_lease or self._log.get_leader() is not None)
 
     def _unheard_leader(self) -> NodeId | None:
-        """Return the leader if it answers heartbeats although its Raft messages do not arrive here, or else None.
+        """Return the leader if it answers this node's heartbeats, but its Raft messages do not arrive here; else None.
 
-        Actors on this node could save nothing in that state.
+        Without the leader's Raft messages, the actors on this node cannot save any change.
         """
         if self._log.get_leader() is not None or self.has_stand_in:
             self._missed = None
@@ -274,9 +280,11 @@ class Heartbeats:
             await self._expire(known, _leases.length_of(known))
 
     async def _outwait(self, known: Register) -> None:
-        """Expire a node whose event loop is blocked, and whose lease is renewed only by log entries, not by heartbeats.
+        """End the lease of a node whose event loop is blocked, and that has no heartbeat lease.
 
-        First commit a suspicion of the node, then wait for the whole length of its lease, then commit the expiry.
+        Such a node renews its lease only by log entries, so the voters cannot tell how long it has been silent.
+        Instead, commit an entry that marks the node as suspected, after which the log refuses its renewals. Then wait
+        for the whole length of its lease, and commit the entry that ends the lease.
         """
         suspected, length = known if _leases.is_suspected(known) else _leases.suspicion(known), known.lease_ms / 1000
         for _ in range(3):

@@ -18,11 +18,15 @@ _log = logging.getLogger("orbit_lite.node.homes")
 
 
 class HomeWatch:
-    """Stops actors before they may run elsewhere, and closes streams to nodes that the cluster has dropped.
+    """Stops this node's actors before they may run elsewhere, and closes streams to nodes that have left the cluster.
 
-    This node's own clock decides when its actors must stop, because a partitioned node does not hear of changes. A
-    change in the directory has already happened, so actors that no longer belong here stop at once. Call `start`, and
-    `close` when the actors are closed.
+    Two events stop actors:
+
+    - The node's lease runs out by the node's own clock. A node that is cut off would never hear of it otherwise.
+    - The directory shows that an actor no longer belongs here. That change is already in force, so the actor stops at
+      once.
+
+    Call `start` first. Call `close` after the actors have been closed.
 
     Args:
         forget: called with each node that the cluster has dropped.
@@ -42,7 +46,7 @@ class HomeWatch:
         self._tasks.spawn(self._follow(), "follow the directory")
 
     async def close(self) -> None:
-        """Stop following."""
+        """Stop watching the directory and this node's lease."""
         self._directory.on_lease_lost = None
         self._watch.close()
         await self._tasks.cancel()

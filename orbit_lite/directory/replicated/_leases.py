@@ -97,10 +97,11 @@ class Testify:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """A voter's answer to `Renew` or `Testify`.
+    """A voter's answer to a heartbeat (`Renew`), or to the leader's question about a silent node (`Testify`).
 
     Attributes:
-        silence: seconds since the voter last supported the registration; None if it refuses the request.
+        silence: seconds since the voter last accepted a heartbeat of the node in question. None if the voter refuses
+            the request.
         voters: the latest set of voters in the answering node's log.
         is_leader: whether the answering node is the leader.
     """
@@ -148,9 +149,12 @@ def is_expiry(register: Register) -> bool:
 
 
 def suspicion(register: Register) -> Register:
-    """Return the entry with which the leader suspects a node. After it, voters refuse the node's heartbeats.
+    """Return the log entry with which the leader marks a node as suspected of being dead.
 
-    The entry takes the next revision, which is free because nodes count their own revisions in steps of two.
+    Voters that have applied the entry refuse the node's heartbeats.
+
+    The entry is a copy of the node's last `Register` entry, with a tag and with `revision` raised by one. The node
+    never uses that number itself, because it raises its own revisions by two.
     """
     info = register.info
     return replace(
@@ -171,7 +175,10 @@ def expiry(suspected: Register, held: Iterable[AddressableReference] = ()) -> Re
 
 
 def held_by(register: Register) -> list[AddressableReference]:
-    """Return the actors that an expiry keeps from starting elsewhere, because the expired node is stuck in them."""
+    """Return the actors that are listed as stuck in the entry that has ended a node's lease.
+
+    The node's event loop is blocked in methods of these actors, so they may not start on another node yet.
+    """
     try:
         return [reference_from_json(actor) for actor in json.loads(register.info.capabilities.tags.get(_HELD, "[]"))]
     except (ParseError, ValueError, TypeError):
@@ -182,9 +189,10 @@ def held_by(register: Register) -> list[AddressableReference]:
 
 
 def is_replaceable(node_id: NodeId, voters: Collection[NodeId]) -> bool:
-    """Return whether the other voters form a majority without the node.
+    """Return whether the other voters form a majority without this node.
 
-    Otherwise the cluster cannot replace the node when it fails, so a short lease would gain nothing.
+    If they do not, the cluster cannot take over the node's actors when the node fails. A short lease, which serves only
+    to speed up that takeover, would then be useless.
     """
     return 2 * sum(voter != node_id for voter in voters) > len(voters)
 
@@ -214,10 +222,12 @@ class Support:
 
 
 class Pace:
-    """Chooses the length of the heartbeat lease: the slower the recent renewals, the longer the lease.
+    """Chooses the length of the lease that heartbeats renew. The later recent renewals were, the longer the lease.
 
     Args:
-        grace: the last seconds of a lease, in which the node stops its actors and runs no calls.
+        shortest: the least length, in seconds.
+        longest: the greatest length, in seconds.
+        grace: the seconds at the end of a lease that the node needs to stop its actors. It runs no calls then.
     """
 
     def __init__(self, shortest: float, longest: float, grace: float) -> None:
@@ -232,10 +242,11 @@ class Pace:
         return usable(length, self._grace) - self.interval
 
     def note(self, gap: float, now: float) -> None:
-        """Record how late a renewal of the lease was.
+        """Record how long the lease went without a renewal, for the choice of its length.
 
         Args:
-            gap: the seconds from sending one accepted heartbeat until the answer to the next accepted heartbeat.
+            gap: seconds from when the node sent one accepted heartbeat to when it got the answer to the next accepted
+                heartbeat.
         """
         delay = gap - self.interval
         if delay < self._bears(self._lengths[-1]):  # else it was an outage, which no lease would have outlasted
@@ -250,7 +261,11 @@ class Pace:
         return self._length_at(now)
 
     def certain(self, now: float) -> float:
-        """Return the seconds for which a node may promise to run actors, whichever lease it registers next."""
+        """Return how many seconds ahead the node can safely promise that it may still run actors.
+
+        The lease gets shorter as old delays are forgotten. So the result is based on the shortest lease that the node
+        may switch to in the near future, not on its present lease.
+        """
         return usable(self._length_at(now + self._lengths[-1]), self._grace)
 
     def _length_at(self, time: float) -> float:
@@ -272,10 +287,14 @@ class Witness:
         self._forgotten = now  # no registration that is missing in `_heard` was supported later
 
     def renew(self, request: Renew, known: Register | None, now: float, *, is_current: bool) -> float | None:
-        """Handle a heartbeat. Return 0.0 to support the node's lease, or None to refuse.
+        """Handle a node's heartbeat. Return 0.0 to accept it, or None to refuse it.
+
+        The result becomes `Answer.silence`, the seconds since the last accepted heartbeat.
 
         Args:
-            is_current: whether the local replica has all that was committed before this process began.
+            known: the node's latest `Register` entry in the local replica, if any.
+            is_current: whether the local replica has applied all entries that were committed before this process
+                started. If not, the heartbeat is refused.
         """
         if known is not None and (known.incarnation, is_suspected(known)) > (request.incarnation, False):
             return None
@@ -286,14 +305,21 @@ class Witness:
         return 0.0 if is_current else None
 
     def testify(self, request: Testify, known: Register | None, now: float) -> float | None:
-        """Return the seconds since the suspected node's last heartbeat, or None if the replica lacks that suspicion."""
+        """Answer the leader's question: return the seconds since this voter last heard from the suspected node.
+
+        Return None unless the node's latest entry in the local replica (`known`) is the very entry in which the leader
+        has marked the node as suspected.
+        """
         if known is None or not is_suspected(known):
             return None
         is_same = (known.incarnation, known.revision) == (request.incarnation, request.revision)
         return self.silence(known, now) if is_same else None
 
     def silence(self, known: Register, now: float) -> float:
-        """Return the seconds for which this voter has certainly accepted no heartbeat of the registration."""
+        """Return the seconds since this voter last accepted a heartbeat for the registration `known`.
+
+        If the voter remembers no such heartbeat, the result is a lower bound.
+        """
         return now - self._heard.get(known.info.id, {}).get(known.incarnation, self._forgotten)
 
     def forget(self, node_id: NodeId) -> None:
@@ -307,14 +333,15 @@ class Witness:
 def is_over(
     length: float, answers: Mapping[NodeId, Answer], *, took: float, voters: frozenset[NodeId], settled: float
 ) -> bool:
-    """Return whether a suspected node's lease had certainly expired when the leader sent `Testify`.
+    """Return whether a suspected node's lease had certainly expired when the leader asked the voters about it.
 
-    That is so if a majority of the voters had not renewed the lease for its whole length.
+    That is so if, at that moment, a majority of the voters had accepted no heartbeat of the node for the whole length
+    of its lease. The set of voters must also have been unchanged for that long.
 
     Args:
         length: the lease's length, in seconds.
-        answers: the voters' answers to `Testify`.
-        took: seconds since the leader sent `Testify`.
+        answers: the voters' answers to the leader's question (`Testify`).
+        took: seconds since the leader asked.
         voters: the voters in the leader's configuration.
         settled: seconds for which that configuration had been committed.
     """

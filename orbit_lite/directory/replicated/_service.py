@@ -45,7 +45,10 @@ class StuckService(lite.LeasesBase):
         self.check_node(call.context)
 
     async def report_stuck(self, stuck_report: lite.StuckReport) -> lite.StuckReply:
-        """Record the actors in whose methods the calling node is stuck, so that they do not start elsewhere."""
+        """Record the calling node's report that methods of some actors block its event loop.
+
+        Those methods are still running, so the actors must not start on another node.
+        """
         self.check_name(node_id := _node_id(stuck_report.node_id))
         if len(stuck_report.actors) > MOST_HELD:
             raise ParseError(f"actors: at most {MOST_HELD}, got {len(stuck_report.actors)}")

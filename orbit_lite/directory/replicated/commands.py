@@ -72,12 +72,15 @@ class Tick:
 
 @dataclass(frozen=True, slots=True)
 class Register:
-    """The command with which a node describes itself and gets a lease. A repeat before the lease ends renews it.
+    """The command with which a node describes itself and gets a lease.
+
+    Sending the command again before the lease ends renews the lease.
 
     Attributes:
-        info: the node's description. Its `lease` is None.
-        incarnation: grows with each start of the node, and after each lost lease.
-        revision: grows whenever `info` changes.
+        info: the node's description. Its field `lease` is always None.
+        incarnation: a number that grows with each start of the node, and each time the node loses its lease.
+        revision: a number that grows whenever `info` changes.
+        lease_ms: the length of the lease, in milliseconds.
     """
 
     info: NodeInfo
@@ -194,7 +197,8 @@ def encode_command(command: Command) -> bytes:
 def _written(reference: AddressableReference) -> str:
     """Return an actor's reference as canonical JSON.
 
-    `dump` gives the same text but takes several times as long, and every member encodes every actor's commands.
+    This is a faster equivalent of `dump`, which takes several times as long. Speed matters here, because every member
+    encodes the commands of all actors in the cluster.
     """
     parts = [_quoted(part) if isinstance(part, str) else f"{part:d}" for part in reference_to_json(reference)]
     return f"[{','.join(parts)}]"

@@ -118,22 +118,22 @@ class ReplicatedLog(Protocol):
 class ReplicatedDirectory:
     """A node's directory of members and actors, kept in a state machine that all members replicate.
 
-    `start` registers the node and keeps it registered. While the node leads the cluster, it also advances the cluster's
-    clock. `stop` reports that it hosts nothing any more.
+    `start` registers the node and keeps it registered. While the node is the leader, it also writes the elapsed time to
+    the log; leases are measured by that time. `stop` tells the cluster that the node hosts no actors any more.
 
     Args:
-        log: the consensus in which `machine` applies the commands of kind DIRECTORY.
+        log: the replicated log. It must pass its commands of the kind DIRECTORY to `machine`.
         info: describes this node; None for a node that only reads the directory.
-        incarnation: number of this start of the node, larger than all before.
+        incarnation: a number for this start of the node, larger than for all earlier starts.
         lease_duration: seconds for which the cluster trusts a node without hearing from it.
         placement: chooses a host for an actor, and pins actors to nodes.
         seeds: addresses of nodes that do not register, such as the nodes of Orbit-RS.
         expected_nodes: how many nodes start together. The first placements wait briefly for them.
         request_timeout: seconds for one request to the cluster.
-        on_lease_lost: called when this node must stop its actors, with the seconds that are left until other nodes may
-            run them: `grace`, or less when it is called late.
-        witnesses: sends heartbeats to other members. With it, and a `RaftConsensus` as the log, heartbeats renew the
-            leases, and the cluster replaces a silent node after `failover_timeout` seconds.
+        on_lease_lost: called when this node must stop its actors. It gets the seconds that are left until other nodes
+            may run them. That is `grace`, or less if the call is late.
+        witnesses: a function that sends a heartbeat to another member. If it is passed and `log` is a `RaftConsensus`,
+            heartbeats renew the leases. The cluster then replaces a silent node after `failover_timeout` seconds.
     """
 
     def __init__(
@@ -254,7 +254,10 @@ class ReplicatedDirectory:
                 self._unlisten = None
 
     async def leave(self, timeout: float = 2.0) -> None:
-        """Report that this node hosts nothing any more, in at most `timeout` seconds: its actors may live elsewhere."""
+        """Tell the cluster that this node hosts no actors any more, so that other nodes may take them over.
+
+        This waits at most `timeout` seconds for the cluster's confirmation.
+        """
         info = self._registration.info
         if info is None or info.status is NodeStatus.STOPPED or self.failure is not None:
             return
@@ -268,10 +271,11 @@ class ReplicatedDirectory:
                 _log.warning("%s could not be deregistered; its lease runs out by itself: %s", info.id, reason)
 
     async def _withdraw(self) -> bytes | None:
-        """Give up the lease of this node, which has fallen behind the log.
+        """Give up this node's lease. This is used when the node lags too far behind the replicated log.
 
         Returns:
-            The encoded command that frees the node's actors; None for a node that never registers.
+            An encoded command for the caller to propose. It lets other nodes take over this node's actors. None for a
+                node that only reads the directory.
         """
         info = self._registration.info
         if info is None:
@@ -280,9 +284,10 @@ class ReplicatedDirectory:
         return encode_command(await self._registration.withdraw(absent))
 
     def _use_stand_in(self, propose: Callable[..., Coroutine[Any, Any, bytes]] | None) -> None:
-        """Send commands through `propose` instead of the local log, or through the log again with None.
+        """Send the directory's commands through `propose` instead of the local log. None switches back to the log.
 
-        A node that has left the Raft group thus keeps its lease until it calls `leave`.
+        A node that has left the Raft group cannot use its own log. With a function that proposes through another
+        member, it can still renew its lease until it calls `leave`.
         """
         self._stand_in = propose
         if self._heartbeats is not None:
@@ -336,9 +341,10 @@ class ReplicatedDirectory:
 
     @property
     def lease_ends(self) -> float:
-        """The loop time until which this node may run actors without a renewal.
+        """The loop time until which this node may run actors without a renewal of its lease.
 
-        Shards rely on this time, so it allows for a shorter lease that the node may register meanwhile.
+        The node's shards (its other event loops) run actors until this time, and may not hear of later changes. The
+        node may switch to a shorter lease meanwhile, so the time is early enough for that lease too.
         """
         ends = self._registration.lease.ends
         if self._heartbeats is not None and len(self._log.get_cluster_nodes()) > 1:
@@ -350,9 +356,9 @@ class ReplicatedDirectory:
     def _assured(self) -> float:
         """Return the seconds for which a cluster's only member keeps its lease without a renewal; 0 for other nodes.
 
-        A lease runs out by the cluster's clock, and only this node's `Tick` entries advance that clock. So the local
-        replica shows how much of the lease is left. The result is half of that time, to allow for ticks that are not
-        applied yet.
+        Leases are measured by a clock in the log, which only the leader's `Tick` entries advance. The only member
+        writes all those entries itself, so its replica shows how much of its lease is left. The result is only half of
+        that time, because some ticks may be written but not applied yet.
         """
         log, registration = self._log, self._registration
         is_raft = self._heartbeats is not None or isinstance(log, RaftConsensus)
@@ -448,9 +454,12 @@ class ReplicatedDirectory:
         return self.machine.hosts_of(addressable_type)
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the node's endpoint: the registered one, else the configured one, else the one in the log.
+        """Return a node's endpoint.
 
-        Raises NodeNotFound, NotLeader.
+        Prefer the endpoint that the node has registered. Otherwise use its configured address (a seed), and as a last
+        resort the address that Raft has for the node.
+
+        Raises NodeNotFound or NotLeader.
         """
         url = self._url(node_id)
         if url is None:
@@ -483,12 +492,16 @@ class ReplicatedDirectory:
         return home if home in hosts else None
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        """Return the node where the actor lives. An actor without a home gets one.
+        """Return the node that hosts the actor. If the actor has no node yet, place it on one.
 
         While the cluster starts, this waits for a leader, for this node's registration, and for nodes that may host the
-        actor; see `awaited`. Raises AddressableNotFound when certainly no node hosts its type, OverloadedError when
-        none has room, DrainingError when this directory is stopped meanwhile, PlacementUnavailable when the cluster
-        stops answering.
+        actor. `awaited` tells what it is waiting for.
+
+        Raises:
+            AddressableNotFound: it is certain that no node hosts the actor's type.
+            OverloadedError: no node has room for the actor.
+            DrainingError: this directory was stopped during the call.
+            PlacementUnavailable: the cluster has stopped answering.
         """
         return self.known_home(addressable) or await self._carried(addressable) or await self._placing.ask(addressable)
 
@@ -561,10 +574,12 @@ class ReplicatedDirectory:
         raise AddressableNotFound(str(reference))
 
     async def _carried(self, reference: AddressableReference) -> NodeId | None:
-        """Try to place the actor by adding its placement to a log entry for other work. Return the actor's node.
+        """Try to place the actor without a log entry of its own, and return the actor's node.
 
-        Return None if the actor still has no node. The caller then sends a separate `Place` command, whose reply gives
-        the reason.
+        The placement is added to a log entry that it shares with other placements and writes.
+
+        Return None if the actor still has no node. The caller then sends a separate `Place` command, which either
+        places the actor or tells why that is impossible.
         """
         if self.carry is None or (home := self._next_home(reference)) is None:
             return None
@@ -575,9 +590,10 @@ class ReplicatedDirectory:
         return self.known_home(reference) if entry is None or await self._is_applied(entry, reference) else None
 
     async def _is_applied(self, entry: asyncio.Future[Any], reference: AddressableReference) -> bool:
-        """Wait for the shared log entry that places or releases an actor.
+        """Wait until the log entry that places or releases the actor is applied, and return True.
 
-        Return False if the entry has failed. Raise PlacementUnavailable if it takes too long.
+        The entry may also carry the commands of other actors. Return False if the entry has failed. Raise
+        PlacementUnavailable if it is not applied within the request timeout.
         """
         self._deadlines.add(entry, entry.get_loop().time() + self._request_timeout)
         try:
@@ -646,9 +662,10 @@ class ReplicatedDirectory:
             return reply
 
     async def _measure_time(self) -> None:
-        """While this node is the leader, regularly write `Tick` entries, which advance the cluster's clock.
+        """While this node is the leader, regularly write the elapsed time to the log, as `Tick` entries.
 
-        No ticks are written while all leases depend only on heartbeats.
+        These entries advance the cluster's clock, by which leases expire. No ticks are written while heartbeats renew
+        the leases of all nodes, because the clock is not needed then.
         """
         loop = asyncio.get_running_loop()
         measured: tuple[int, float] | None = None  # the term, and the time of its last tick

@@ -84,10 +84,10 @@ class NodeRecord:
 
 @dataclass(frozen=True, slots=True)
 class NodeChange:
-    """Reports that a node has joined, changed or left. A renewal of its lease is no change.
+    """Reports that a node has joined, changed or left. A mere renewal of its lease is not reported.
 
-    A node that has left, stopped or restarted has lost all its actors, and any node has lost the actors of the types
-    that it no longer hosts. No `PlacementChange` reports these actors.
+    The change can also remove placements of actors, and no `PlacementChange` is sent for those. A node that has left,
+    stopped or restarted loses all its actors. A node that no longer hosts an actor type loses the actors of that type.
 
     Attributes:
         index: the index of the log entry that made the change.
@@ -101,7 +101,11 @@ class NodeChange:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class PlacementChange:
-    """Reports that an actor has got a home, or has lost it. Then `placement` is None."""
+    """Reports that an actor was placed on a node, or that its placement was removed.
+
+    Attributes:
+        placement: the actor's new placement, or None if it was removed.
+    """
 
     index: int
     reference: AddressableReference
@@ -207,9 +211,9 @@ class DirectoryMachine:
         return encode_reply(reply)
 
     def _apply_carried(self, index: int, releases: Sequence[str], homes: Sequence[str]) -> None:
-        """Apply the releases and placements that share a log entry with the commits of actors.
+        """Apply the `Release` and `Place` commands that were added to a log entry with actors' state changes.
 
-        The releases come first, so that they make room.
+        The releases are applied first, so that the placements can use the room that they free on their nodes.
 
         Args:
             releases: actor, node and epoch of each `Release`, in one flat list.
@@ -389,9 +393,11 @@ def _written(actors: Mapping[AddressableReference, ActorPlacement], rest: Mappin
 
 
 def _slack(lease_ms: int) -> int:
-    """Return the milliseconds that the directory adds to a lease of this length, since its clock may be a tick behind.
+    """Return the extra milliseconds that the directory adds to a lease of this length.
 
-    While the lease lasts, no tick advances the clock by more than that.
+    The cluster's clock advances in steps (`Tick` entries), so it may be one step behind when the lease begins. Without
+    the extra time, the lease could then end too early. While the lease lasts, no single step may be larger than the
+    extra time.
     """
     return min(LONGEST_TICK_MS, lease_ms // 4)
 

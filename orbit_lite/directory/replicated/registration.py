@@ -235,7 +235,8 @@ class Registration:
     async def _await_support(self) -> None:
         """Wait briefly until a majority of the voters answers the heartbeats of a new registration.
 
-        If no majority answers, the registration begins with only the long lease, which log entries renew.
+        The node needs these answers to register a short lease, which heartbeats renew. Without them, it begins with
+        only its long lease, which it renews by writing to the log.
         """
         if self._wanted < math.inf and not self._can_rely_on(self._wanted):
             self._is_supported.clear()
@@ -248,8 +249,8 @@ class Registration:
     def _prepare(self, info: NodeInfo, now: float) -> Register:
         """Build the node's next `Register` entry for the log.
 
-        If the entry shortens the lease, the node obeys the shorter lease at once, because the entry may commit at any
-        time.
+        If the entry asks for a shorter lease, the node limits itself to that lease at once. It cannot wait for the
+        reply, because the other nodes apply the shorter lease as soon as the entry commits.
         """
         if (known := self._suspicion()) is not None:
             if known.info.status is NodeStatus.STOPPED and not self.has_lease:  # it expired before it had a lease
@@ -293,22 +294,29 @@ class Registration:
         return min(self._lease_duration * factor, LONGEST_LEASE_MS / 1000)
 
     def _suspicion(self) -> Register | None:
-        """Return the node's latest entry if the leader wrote it to suspect or expire this registration; else None."""
+        """Return the leader's log entry that marks this node's registration as suspected or expired, or None.
+
+        Only the latest `Register` entry for this node counts.
+        """
         record = None if self.info is None else self._machine.nodes.get(self.info.id)
         is_ours = record is not None and record.incarnation == self.incarnation and is_suspected(record.register)
         return record.register if record is not None and is_ours else None
 
     def _follow_up(self, node_id: NodeId) -> None:
-        """Raise this node's incarnation above the one in the directory.
+        """Make this node's incarnation number larger than the number that the directory has recorded for the node.
 
-        Incarnations come from a clock, which may have been set back since the node's last start.
+        The number is taken from the system clock at each start. So it can be too small if the clock was set back since
+        the node's last start.
         """
         if (record := self._machine.nodes.get(node_id)) is not None:
             self.incarnation = max(self.incarnation, record.incarnation + 1)
 
     @property
     def is_current(self) -> bool:
-        """Whether the local replica has this node's current registration, and so all earlier entries."""
+        """Whether the local replica has applied a `Register` entry of this node's current registration.
+
+        If so, it has also applied all log entries from before that registration.
+        """
         record = None if self.info is None else self._machine.nodes.get(self.info.id)
         return record is not None and record.incarnation == self.incarnation
 
@@ -322,9 +330,10 @@ class Registration:
     # ------------------------------------------------------------ the lease
 
     def want(self, length: float) -> None:
-        """Set the length in seconds of the heartbeat lease that the node should register. Infinity means no such lease.
+        """Set the desired length, in seconds, of the lease that heartbeats renew. Infinity means no such lease.
 
-        A shorter lease is registered only once the voters' answers to heartbeats are fresh enough for it.
+        The node switches to a shorter lease only once a majority of the voters has answered a recent heartbeat.
+        Otherwise the shorter lease could run out at once.
         """
         self._wanted = length
         is_due = length > self._proposed or (length < self._proposed and self._can_rely_on(length))
@@ -332,20 +341,24 @@ class Registration:
             self._renew.set()
 
     def _can_rely_on(self, length: float) -> bool:
-        """Return whether the node can switch to a heartbeat lease of `length` seconds.
+        """Return whether the node can safely switch to a heartbeat lease of `length` seconds.
 
-        A majority must have answered the node's heartbeats recently enough. And the node must not have allowed its
-        shards to run actors beyond the end of such a lease.
+        There are two conditions. A majority must have accepted a heartbeat so recently that more than half of the new
+        lease would be left. And the node must not have told its shards (its other event loops) that they may run actors
+        beyond the end of the new lease.
         """
         now, seconds = asyncio.get_running_loop().time(), usable(length, self._grace)
         return now - self.support.since < seconds / 2 and self.promised <= now + seconds
 
     def take_support(self, support: Support, witness: NodeId, asked: float, answer: Answer) -> bool:
-        """Count a voter's answer to a heartbeat. Return whether the lease has advanced.
+        """Count a voter's answer to a heartbeat. Return True if a majority has now accepted a newer heartbeat.
+
+        Such a majority extends the node's lease.
 
         Args:
-            support: the value of `self.support` when the heartbeat was sent. Answers for an earlier registration are
-                ignored.
+            support: the object that counted the answers (`self.support`) when the heartbeat was sent. If the node has
+                begun a new registration since then, it has another such object, and the answer is ignored.
+            witness: the voter that has answered.
             asked: the loop time at which the heartbeat was sent.
         """
         now, until = asyncio.get_running_loop().time(), self._supported_until
@@ -371,7 +384,13 @@ class Registration:
         self._renew.set()
 
     def _lease_lost(self, left: float) -> None:
-        """Report the lost lease so that the actors stop, and register anew once they have certainly stopped."""
+        """Handle the loss of the lease: call `on_lease_lost`, which stops the actors, and prepare a new registration.
+
+        The node registers again only when its actors have certainly stopped.
+
+        Args:
+            left: the seconds until other nodes may run the actors.
+        """
         if self.info is None:
             return
         left = 0.0 if self.failure else left
@@ -391,9 +410,10 @@ class Registration:
         return self.lease.permit() is not None
 
     def follow(self, change: Change) -> None:
-        """React to a change of the directory that may have taken actors from this node.
+        """React to a change of the directory that may have taken actors away from this node.
 
-        Advance the lease's `permit` counter. If the leader suspects this node of being dead, register again at once.
+        Increase the counter that `LocalLease.permit` returns, which signals that an actor may have left. If the leader
+        has marked this node as suspected of being dead, also renew the registration at once.
         """
         match change:
             case NodeChange(node_id=node_id) if self.info is None or node_id != self.info.id:
