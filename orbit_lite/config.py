@@ -98,7 +98,10 @@ class Config:
         self._check_together()
 
     def without_secrets(self) -> Self:
-        """Return a copy with the defaults of all settings that may contain a password or token, in sections too."""
+        """Return a copy in which each setting that may contain a password or token is reset to its default.
+
+        Nested configurations are treated in the same way.
+        """
         values = {
             field.name: getattr(self, field.name)
             for field in dataclasses.fields(self)  # type: ignore[arg-type]  # each child is a dataclass
@@ -158,11 +161,13 @@ def setting(
 
     Args:
         default: the default value. Pass `dict` for an empty dict.
-        key: the field's dotted path in the file. Empty means its name, in the table of its class.
-        variable: the environment variable that sets it. Empty derives the variable from the class's prefix and the
-            field's name. None means that no variable sets it.
-        also: further variables that set it.
-        fallbacks: variables that other programs set. The file overrides them.
+        kind: parses and validates the field's values.
+        key: the field's dotted path in the configuration file. If empty, the field appears under its own name, in the
+            TOML table of its class.
+        variable: the environment variable that sets the field. If empty, the variable's name is derived from the
+            class's prefix and the field's name. None means that no variable sets the field.
+        also: further environment variables that set the field.
+        fallbacks: environment variables that other programs define. They apply only if the file does not set the field.
         reloadable: whether a running node can take a new value.
     """
     places = {"key": key, "variable": variable, "also": also, "fallbacks": fallbacks, "reloadable": reloadable}
@@ -173,12 +178,12 @@ def setting(
 
 
 def section(cls: type[Config], *, key: str = "", prefix: str = "", without: tuple[str, ...] = ()) -> Any:
-    """Declare a field that holds another configuration.
+    """Declare a field that holds a nested configuration of the class `cls`.
 
     Args:
-        key: its table in the file. Empty derives the table from the field's name.
-        prefix: the prefix of its fields' environment variables. Empty derives the prefix from the field's name.
-        without: its fields that are set elsewhere.
+        key: the name of its TOML table in the configuration file. If empty, it is derived from the field's name.
+        prefix: the prefix of its fields' environment variables. If empty, it is derived from the field's name.
+        without: the fields of `cls` that users cannot set in this section, because their values come from elsewhere.
     """
 
     def read(value: object) -> object:
@@ -193,7 +198,9 @@ def section(cls: type[Config], *, key: str = "", prefix: str = "", without: tupl
 def whole(default: int | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
     """Declare a setting that is a whole number from `low` to `high`.
 
-    `none` is the word for None, if that is allowed.
+    Args:
+        none: a word, such as "off", that users may write to set the value None. Without it, None is not allowed.
+        places: further arguments for `setting`.
     """
     return setting(default, _within(WHOLE, low, high, "a whole number from {} to {}", none), **places)
 
@@ -305,7 +312,7 @@ def choice(options: Mapping[str, str]) -> Kind:
 
 
 def optional(kind: Kind, *, word: str = "off") -> Kind:
-    """Extend a kind to read `word` as None."""
+    """Return a setting's `Kind` (its parser) that accepts all that `kind` accepts, and also reads `word` as None."""
 
     def read(value: object) -> Any:
         if value is None or (isinstance(value, str) and value.lower() == word):

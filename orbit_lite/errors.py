@@ -125,7 +125,7 @@ class Status(enum.IntEnum):
     UNAUTHENTICATED = 16
 
     def __eq__(self, other: Any) -> bool:
-        """A status also equals grpclib's, which `RpcError.status` is."""
+        """Compare by number, also with grpclib's `Status` enum, which is the type of `RpcError.status`."""
         return int.__eq__(self, getattr(other, "value", None) if type(other).__module__ == "grpclib.const" else other)
 
     __ne__ = object.__ne__
@@ -237,19 +237,26 @@ class OrbitError(Exception):
         return self
 
     def complete(self) -> None:
-        """Set a subclass's own attributes from the message and metadata that a peer sent.
+        """Restore a subclass's extra attributes in an error that was received from a peer.
 
-        It replaces the subclass's `__init__` and never raises, whatever the peer sent.
+        Such an error is built without the subclass's `__init__`, so this method sets the attributes from the error's
+        message and metadata. It never raises, whatever the peer has sent.
         """
 
     @property
     def particulars(self) -> tuple[tuple[str, str], ...]:
-        """The metadata that carries a subclass's extra attributes to the caller, where `complete` restores them."""
+        """The gRPC metadata in which a subclass sends its extra attributes to the caller.
+
+        On the caller's side, `complete` restores the attributes from this metadata.
+        """
         return ()
 
     @property
     def description(self) -> str:
-        """The text form on the wire: the kind's prefix and the message, as in Orbit-RS's Display."""
+        """The error as the text that is sent to peers: the class's `prefix`, followed by the message.
+
+        Orbit-RS formats its errors in the same way.
+        """
         return self.prefix + self.message
 
     def __str__(self) -> str:
@@ -347,7 +354,7 @@ class AddressableNotFound(ClusterError):
 
 
 class LeaseExpired(ClusterError):
-    """A lease expired before it was renewed. Another node takes over the work."""
+    """A lease was not renewed in time. Its holder must stop its work, and another node takes the work over."""
 
     prefix = "Lease expired: "
     orb_code = "ORB-1303"
@@ -371,14 +378,20 @@ class OverloadedError(ClusterError):
 
 
 class LoadShed(OverloadedError):
-    """The server is overloaded, so the server or its client has refused this call. Another server may take the call."""
+    """The call was refused because the server is overloaded. Another server may take the call.
+
+    Either the server has refused it, or the client has, without sending it.
+    """
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-1320"
 
 
 class CommitRefused(ClusterError):
-    """A change was not saved: the actor has moved, this task may not write, or a member's release is too old."""
+    """An actor's change was not saved.
+
+    The actor has moved to another node, the current task may not write, or a member runs a release that is too old.
+    """
 
     code = Status.ABORTED
     orb_code = "ORB-1308"
@@ -419,7 +432,10 @@ class UniqueViolation(CommitRefused):
 
 
 class IndexNotReady(CommitRefused):
-    """A query, or a change of a unique field, needs an index that does not have all saved actors yet."""
+    """An index is still being built: it does not cover all saved actors yet.
+
+    Until it does, it can neither answer a query nor check a change of a unique field.
+    """
 
     code = Status.FAILED_PRECONDITION
     orb_code = "ORB-1314"
@@ -472,7 +488,10 @@ class DeadlockError(ClusterError):
 
 
 class CursorExpired(OrbitError):
-    """The actor no longer has the events after a cursor: they are too old, or it was deleted or restored."""
+    """A reader has asked for an actor's events after a position (its cursor), but the actor no longer has them.
+
+    The events are too old, or the actor was deleted or restored.
+    """
 
     code = Status.OUT_OF_RANGE
     orb_code = "ORB-1360"
@@ -518,7 +537,10 @@ class InvocationFailed(OrbitError):
 
     @classmethod
     def because(cls, reason: str) -> InvocationFailed:
-        """Return the error for an actor to raise; the node adds the names of method and actor."""
+        """Return an error that an actor's method can raise to tell its caller `reason`.
+
+        The node adds the names of the method and the actor to the message.
+        """
         return cls(reason)
 
     @classmethod
@@ -593,7 +615,10 @@ class ParseError(OrbitError):
 
 
 class InvalidQuery(ParseError):
-    """A query names an unknown field or one without an index, has a value of another type, or is in a transaction."""
+    """A query is invalid, or was made inside a transaction.
+
+    It is invalid if it names an unknown field or a field without an index, or if a value has the wrong type.
+    """
 
     orb_code = "ORB-1509"
 
@@ -645,10 +670,12 @@ _KINDS = tuple(kind for kind in _KINDS_BY_CODE.values() if vars(kind).get("prefi
 
 
 def from_description(text: str, *, peer: str | None = None, method: str | None = None) -> OrbitError:
-    """Parse an error's text form, which is the only form in which Orbit-RS sends errors inside a stream.
+    """Rebuild an error from its text (`OrbitError.description`). Inside a stream, Orbit-RS sends only this text.
 
-    Text without a known prefix becomes a plain `OrbitError`. The peer raised the error while it handled the call, so
-    `executed` is the kind's default: an `InvocationFailed` ran, an `AddressableNotFound` did not.
+    The text's prefix selects the error's class. Text without a known prefix becomes a plain `OrbitError`.
+
+    The text does not say whether the call has run, so `executed` keeps the default of that class. For example, an
+    `InvocationFailed` has run, and an `AddressableNotFound` has not.
     """
     shown = quote(text, 4 * QUOTE_LIMIT)
     for kind in _KINDS:

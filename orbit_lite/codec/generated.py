@@ -79,7 +79,8 @@ def field(number: int, kind: str, *, empty: Any = UNSET, **options: Any) -> Any:
     """Declare a field of a generated message, as betterproto's functions such as `string_field` do.
 
     Args:
-        empty: the dataclass's default for a field without presence, or a function that returns that default.
+        empty: the dataclass field's default value, or a function that creates it. It is meant for fields without
+            explicit presence, that is, where protobuf does not distinguish "unset" from the default.
         options: further attributes of the field's `DescribedField`.
     """
     described = DescribedField(number, kind, **options)
@@ -92,12 +93,14 @@ def field(number: int, kind: str, *, empty: Any = UNSET, **options: Any) -> Any:
 def enum(full_name: str, names: Mapping[str, str] = {}, former: Mapping[str, int] = {}) -> Callable[[type[T]], type[T]]:
     """Return a decorator that records an enum's .proto names, and makes it work with pickle, pydantic and Hypothesis.
 
-    The decorator adds the methods, and not a base class, so that the modules of earlier releases get them too.
+    The decorator sets the needed methods on the class itself. A new base class would not reach the modules that earlier
+    releases have generated, whereas those modules do call this decorator.
 
     Args:
         full_name: the enum's name with its package.
-        names: the .proto name of each member whose Python name differs, by its Python name.
-        former: numbers by the names that betterproto's generator gave them. Saved JSON may still use these names.
+        names: maps a member's Python name to its .proto name, where the two differ.
+        former: maps the names that betterproto's own generator gave the members to their numbers. Saved JSON may still
+            use these names.
     """
 
     def declare(cls: Any) -> Any:

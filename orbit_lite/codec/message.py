@@ -88,10 +88,11 @@ class _Member:
 
 
 class _Touched:
-    """The descriptor for `_serialized_on_wire` in a class with only plain scalars, which has no `__setattr__` hook.
+    """Computes betterproto's flag `_serialized_on_wire`, which tells whether any field of a message was assigned.
 
-    It is True once any field was assigned. Reads of scalars store nothing, so any other entry in the instance's
-    `__dict__` shows an assignment.
+    This descriptor serves classes with only plain scalar fields, which have no `__setattr__` hook to set the flag.
+    Reading a scalar field stores nothing in the instance's `__dict__`. So if the `__dict__` has any entry besides the
+    flag, a field must have been assigned.
     """
 
     def __get__(self, message: object, owner: type[Any]) -> bool:
@@ -154,9 +155,10 @@ class Message(betterproto.Message):
         return cls._orbit_hints  # type: ignore[attr-defined,no-any-return]
 
     def __post_init__(self) -> None:
-        """Store the fields as the constructor does. Subclasses may extend this.
+        """Finish a message that pydantic or msgspec has created. Subclasses may extend this.
 
-        pydantic and msgspec call no constructor. They write each field or its default, and then call this method.
+        These libraries bypass `__init__`: they set each field directly, and then call this method. It stores the fields
+        again, in the form in which `__init__` would have stored them.
         """
         self._orbit_store()
         self._orbit_check()
@@ -165,7 +167,10 @@ class Message(betterproto.Message):
         """Run a subclass's own `__post_init__`, without storing the fields again. The constructor calls this."""
 
     def _orbit_check(self) -> None:
-        """Check the values that a library such as pydantic has stored. Only NullableMessage does this check."""
+        """A hook that validates the values that a library such as pydantic has set without calling `__init__`.
+
+        It does nothing here. NullableMessage overrides it.
+        """
 
     def _orbit_store(self) -> None:
         state = raw_state(self)
@@ -262,7 +267,7 @@ class Message(betterproto.Message):
         return _with_state(self, copy.deepcopy(raw_state(self), memo))
 
     def __replace__(self, /, **changes: Any) -> Self:
-        """Return a copy with these fields assigned, for `copy.replace`. All other fields keep their presence."""
+        """Return a copy with these fields changed, for `copy.replace`. Other fields stay set or unset as they were."""
         made = copy.copy(self)
         for name, value in changes.items():
             if name not in self._orbit_fields:

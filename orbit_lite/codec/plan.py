@@ -44,9 +44,11 @@ raw_state: Callable[[Any], dict[str, Any]] = betterproto.Message.__dict__["__dic
 
 
 class _ReadDuration(timedelta):
-    """The class of READ_DURATION, the zero that a read of an unset Duration returns, which is recognised by identity.
+    """The class of READ_DURATION, the zero timedelta that a program gets when it reads an unset Duration field.
 
-    A plain timedelta(0) would not do: from Python 3.13 on, all zero timedeltas are the same object.
+    The encoder tests for that object with `is`, to tell an unset field from a field that was set to zero. So it must be
+    a distinct object. From Python 3.13 on, that needs a subclass, because all plain zero timedeltas are the same
+    object.
     """
 
 
@@ -135,10 +137,12 @@ class MessagePlan:
         blank: the `__dict__` of an empty message.
         lean: whether the class derives from codec.Message, whose `__dict__` omits unset fields.
         unset: the values that `field_states` returns for unset fields.
-        flat: whether it is a generated class with only single scalar fields. No field may be in a oneof, be required,
-            have a custom default or be a closed enum. The library's own classes are never flat: programs get them by
-            upgrading, and may rely on the `__setattr__` hook to clear a field.
-        nullable: whether the class derives from NullableMessage, whose unset fields with presence read as None.
+        flat: whether it is a generated class whose fields are all non-repeated scalars. No field may be in a oneof, be
+            required, have a custom default or be a closed enum. A flat class has no `__setattr__` hook. The library's
+            own message classes never count as flat: existing programs may rely on that hook to clear a field, and an
+            upgrade of the library must not break them.
+        nullable: whether the class derives from NullableMessage, in which an unset field with explicit presence reads
+            as None.
         hookless: whether the class has no `__setattr__` hook, so that its fields are as fast as a plain object's. This
             is true for flat classes, and for generated nullable classes without a oneof.
     """
@@ -230,10 +234,11 @@ def has_content(message: betterproto.Message) -> bool:
 
 
 def converted(value: Any, cls: type[betterproto.Message]) -> Any:
-    """Return a sub-message in a form that the compiled functions of `cls` can read.
+    """Return a sub-message in the layout that the codec's generated functions for the class `cls` expect.
 
-    An instance of a subclass has at least the same fields, and is usually returned unchanged. But a well-known type has
-    several classes, which store their fields in different ways. For those, the result is a shallow copy of class `cls`.
+    The value is usually returned unchanged, even if it is an instance of a subclass. The exceptions are protobuf's
+    well-known types, such as Struct. Each has several interchangeable Python classes, which store their fields in
+    different ways. For those, the result may be a shallow copy of the class `cls`.
 
     Raises TypeError unless the value is an instance of `cls`.
     """
@@ -309,7 +314,11 @@ def _is_flat(field: FieldPlan) -> bool:
 
 
 def _install_read_defaults(metadata: betterproto.ProtoClassMetadata, planned: tuple[FieldPlan, ...]) -> None:
-    """Make attribute reads of unset Timestamps and Durations return READ_TIMESTAMP and READ_DURATION."""
+    """Make betterproto return READ_TIMESTAMP or READ_DURATION when a program reads an unset Timestamp or Duration.
+
+    betterproto stores the default that a read returns. By these two sentinel objects, the encoder can still tell that
+    the field is unset.
+    """
     for field in planned:
         if field.label is Label.IMPLICIT and field.kind == "timestamp":
             metadata.default_gen[field.name] = lambda: READ_TIMESTAMP

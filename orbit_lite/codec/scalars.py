@@ -142,7 +142,10 @@ def _pack_by_table(values: Sequence[Any], scalar: Scalar) -> bytes:
 
 @functools.cache
 def _short_varints(zigzag: bool) -> Sequence[bytes]:
-    """Return a table of all varints of one or two bytes (0.7 MB), indexed by their value, also a negative value."""
+    """Return a lookup table with the encoding of every integer whose varint has one or two bytes (0.7 MB).
+
+    The integer is the index. With `zigzag`, negative integers work too, as Python's negative indexes.
+    """
     if zigzag:
         unsigned = _short_varints(False)
         return [*unsigned[::2], *unsigned[::-2]]
@@ -150,7 +153,10 @@ def _short_varints(zigzag: bool) -> Sequence[bytes]:
 
 
 def _pack_by_loop(values: Sequence[Any], scalar: Scalar) -> bytes:
-    """Encode integers as packed varints, byte by byte. PyPy compiles this loop, and is slow to join short parts."""
+    """Encode integers as packed varints, by appending one byte at a time.
+
+    This is the faster way on PyPy, whose JIT compiles the loop well, but which is slow to join many short strings.
+    """
     body = bytearray()
     limit = 1 << scalar.unchanged_bits - 1
     for value in values:

@@ -18,7 +18,10 @@ T = TypeVar("T", bound=betterproto.Message)
 
 
 class ServiceStub(betterproto.ServiceStub):
-    """The base class of generated stubs. It behaves like betterproto's, and uses a channel's faster methods if any."""
+    """The base class of generated stubs, which behaves like betterproto's.
+
+    If the channel has the method `unary_unary`, or a call has `send_all`, the stub uses these faster methods.
+    """
 
     def __init__(
         self, channel: Any, *, timeout: float | None = None, deadline: Any = None, metadata: Any = None

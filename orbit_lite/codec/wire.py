@@ -68,13 +68,15 @@ class NotesNeeded(Fault):
 
 
 class NotedBuffer(bytes):
-    """Bytes to decode, on which the decoders of nested messages can leave notes.
+    """The bytes to decode, with attributes in which the decoders of nested messages can share what they have found.
 
-    Valid messages need this slower buffer only if they have groups, or seem to lack a required field.
+    This buffer is slower than plain bytes. For valid input, the decoder switches to it only if the input has groups, or
+    seems to lack a required field.
 
     Attributes:
         groups: the results of `read_group` by position, so that nested groups are scanned only once.
-        incomplete: whether a message lacked a required field. A later part of that message may still have set it.
+        incomplete: whether a message lacked a required field at the end of its bytes. That is no error yet: protobuf
+            merges repeated occurrences of a message field, so a later occurrence may supply the field.
     """
 
     def __init__(self, _: object) -> None:
@@ -117,7 +119,8 @@ def read_long_varint(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
     """Read a 64-bit varint from its fourth byte on. Return the number and the position after it.
 
     Args:
-        value: the sum of the terms for the first three bytes.
+        pos: the position of the fourth byte.
+        value: the partial result that the caller has computed from the first three bytes.
     """
     fourth = buffer[pos]
     if fourth < 128:
@@ -194,12 +197,12 @@ def read_tag(buffer: bytes, pos: int, value: int) -> tuple[int, int]:
 
 
 def skip(buffer: bytes, pos: int, end: int, tag: int, depth: int) -> int:
-    """Return the position after the value of an unknown field, which may be a group.
+    """Skip an unknown field, and return the position after its value. The field may be a proto2 group.
 
     Args:
         pos: the position after the field's tag.
-        end: where the enclosing message ends.
-        depth: how many levels of groups may still be opened.
+        end: the position at which the enclosing message ends.
+        depth: how many more levels of nested groups are allowed.
     """
     wire_type = tag & 7
     if tag < 8:
@@ -284,9 +287,10 @@ def tag_of(number: int, wire_type: int) -> int:
 
 @cache
 def head_table(tag: int) -> Sequence[bytes]:
-    """Return a table whose entry `n` is the encoded tag followed by the byte `n`, for each `n` below 128.
+    """Return a lookup table whose entry `n` is the encoded `tag` followed by the byte `n`, for each `n` below 128.
 
-    That byte is a short length or a small number. All messages share one table for each tag; it takes about 5 KB.
+    With it, the encoder gets a field's tag together with a small value or a short length in one step. There is one
+    table for each tag, which takes about 5 KB and is shared by all message classes.
     """
     encoded = varint(tag)
     return tuple(encoded + byte for byte in ONE_BYTE)

@@ -46,13 +46,16 @@ _SCALARS: Final[Mapping[str, tuple[type, Callable[..., Any]]]] = {
 
 
 class Field(NamedTuple):
-    """A rule for converting one field of a dataclass, where its name and type do not say enough.
+    """A rule for converting one field of a dataclass to and from a protobuf field.
+
+    A rule is needed only where the defaults do not fit. By default, fields are paired by name, and their types select
+    the conversion.
 
     Attributes:
         name: the name of the message's field, if it differs from the name in the dataclass.
         form: converts the value, or each item of a list. If None, the types of the two fields select the conversion.
-        longest: the most characters that a received text may have.
-        most: the most items that a received map, or a received list of plain texts, may have.
+        longest: the most characters that a received string may have.
+        most: the most items that a received map, or a received list of plain strings, may have.
     """
 
     name: str = ""
@@ -76,14 +79,18 @@ class Custom(NamedTuple):
 
 
 class Pairing:
-    """Converts between a dataclass and a message class by pairing their fields. Raises TypeError if they do not match.
+    """Converts between a dataclass and a protobuf message class, by pairing their fields.
+
+    The constructor raises TypeError if a field on either side has no matching counterpart.
 
     Args:
         kind: the dataclass.
-        rules: the exceptions to pairing by name and type, by the name of the dataclass's field.
+        rules: maps the name of a dataclass field to a rule for it. Fields without a rule are paired by name, and
+            converted according to their types.
         unused: the message's fields that need no counterpart in the dataclass.
-        checked: the message's field to name in the error when the dataclass's constructor raises ParseError.
-        text: the conversion for all text fields that have no `form` in their rule.
+        checked: if the dataclass's constructor raises ParseError, the resulting ConversionError names this field of the
+            message.
+        text: the conversion for all string fields whose rule has no `form`.
     """
 
     def __init__(
@@ -135,10 +142,11 @@ class Pairing:
         """Convert a message to an instance of the dataclass.
 
         Args:
-            context: further entries for the raw state that `Custom` rules read.
+            context: extra values by name. `Custom` rules see them as if they were fields of the message.
 
         Raises:
-            ConversionError: a field is invalid; the error has its path. A field's `Form` may raise other errors.
+            ConversionError: a field is invalid. The error has the field's path. A field's own conversion function (its
+                `Form`) may also raise other errors.
         """
         state = self._unset | raw_state(proto) if type(proto) is self._message else presence.fields(proto)
         if context is not None:
@@ -153,11 +161,14 @@ class Pairing:
 
 
 class Converter(Generic[_Value, _Message]):
-    """The base of converters between a dataclass and its message.
+    """The base class of converters between a dataclass and its protobuf message.
 
-    A subclass declares its `Field` and `Custom` rules as class attributes, and the other arguments of `Pairing` as
-    class keywords. It may extend or replace `to_proto` and `from_proto`. Other converters use the subclass
-    automatically for fields that have its two types.
+    Fields are paired by name. A subclass declares exceptions as class attributes, which are `Field` or `Custom` rules.
+    It passes any other arguments for `Pairing` as keywords in its `class` statement. It may also override `to_proto`
+    and `from_proto`.
+
+    Defining a subclass registers it. Other converters then use it for any field that pairs this dataclass with this
+    message.
     """
 
     _pairing: ClassVar[Callable[[], Pairing]]
@@ -222,7 +233,11 @@ def _pair(place: str, hint: Any, partner: FieldPlan, rule: Field, text: Form | N
 
 
 def _form_for(place: str, hint: Any, partner: FieldPlan) -> Form | None:
-    """Return the default conversion between a dataclass's type and a message's field, or None for equal types."""
+    """Return the default conversion between a dataclass field of the type `hint` and the message's field `partner`.
+
+    Return None if both have the same type, so that nothing needs converting. Raises TypeError, which names the field as
+    `place`, if there is no conversion.
+    """
     carrier = partner.cls or _SCALARS[partner.kind][0]
     if hint is not carrier and (hint, carrier) not in FORMS:  # its converter may not be loaded yet
         for name in (package := sys.modules["orbit_lite.converters"]).__all__:

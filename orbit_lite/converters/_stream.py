@@ -119,10 +119,11 @@ def read_request(data: bytes) -> tuple[int, InvocationRequest, NodeId | None, Ta
 
 
 def read_response(data: bytes) -> tuple[int, str] | None:
-    """Decode a MessageProto that holds an ordinary result.
+    """Decode a MessageProto that holds the result of a call. This is a fast path for the usual byte layout.
 
     Returns:
-        The message's id and the result's JSON text. None for any other bytes, which need the converters.
+        The message's id and the result's JSON text. None for any other bytes, which the caller must decode with
+            `MessageConverter`.
     """
     if not FAST:
         return None
@@ -134,13 +135,16 @@ def read_response(data: bytes) -> tuple[int, str] | None:
 
 
 def _open(data: bytes, kind: int) -> tuple[int, Message, int]:
-    """Read the start of a MessageProto. Raises ValueError unless it has the usual shape.
+    """Decode a MessageProto up to the start of the request or response in it.
+
+    Raises ValueError unless the fields are in the usual order: the id, an optional source and target, and the content.
 
     Args:
-        kind: the tag that the content must have: that of a request, or of a response.
+        kind: the protobuf tag that the content must have: the tag for a request, or the tag for a response.
 
     Returns:
-        The id, a Message with the source and the target, and the position of the content's first field.
+        The id, a Message with the source and the target, and the position of the first field of the request or
+            response.
     """
     if data[0] != _ID:
         raise ValueError("the id is not the first field")
@@ -156,7 +160,8 @@ def _open(data: bytes, kind: int) -> tuple[int, Message, int]:
 def _skip_short(data: bytes, position: int, *tags: int) -> int:
     """Skip the fields with these tags, if they are there, and return the next position.
 
-    A field of 128 bytes or more is not skipped. This bounds the size of the caches' keys.
+    A field of 128 bytes or more is not skipped. Callers use the skipped bytes as cache keys, so this limits the size of
+    those keys.
     """
     for tag in tags:
         if data[position] == tag and data[position + 1] < 128:
@@ -165,7 +170,10 @@ def _skip_short(data: bytes, position: int, *tags: int) -> int:
 
 
 def _enter_last(data: bytes, position: int, tag: int) -> int:
-    """Return where the value of the field at `position` begins. Raises ValueError unless it has `tag` and is last."""
+    """Return the position at which the content of the length-delimited field at `position` begins.
+
+    Raises ValueError unless the field has the tag `tag`, and extends exactly to the end of `data`.
+    """
     size = data[position + 1]
     start = position + 2
     if size > 127:

@@ -76,7 +76,10 @@ _KNOWN: dict[bytes, tuple[AddressableReference, str]] = {}
 
 @dataclass(eq=False, repr=False)
 class _Call(codec.Message):
-    """An InvokeRequest whose arguments stay UTF-8 bytes. In a str, one character can quadruple the memory needed."""
+    """A variant of InvokeRequest whose `arguments` are kept as UTF-8 bytes, instead of being decoded to a str.
+
+    That saves memory: one character such as an emoji makes Python store a whole str with four bytes per character.
+    """
 
     type: str = betterproto.string_field(1)
     key: str = betterproto.string_field(2, group="id")
@@ -116,7 +119,10 @@ def write_call(reference: AddressableReference, method: str, arguments: JsonText
 
 
 def with_attempt(call: bytes, attempt: Attempt) -> bytes:
-    """Return an encoded InvokeRequest with its field `attempt` set, which a resent call needs."""
+    """Return an encoded InvokeRequest with its field `attempt` set.
+
+    In a call that is sent again, that field tells the receiver whether an earlier attempt may have run.
+    """
     return call + _ATTEMPT + varint(attempt)
 
 
@@ -135,14 +141,15 @@ def read_call(data: bytes) -> tuple[InvocationRequest, int]:
 
 
 def read_short(data: bytes) -> tuple[AddressableReference, str, bytes, str, int] | None:
-    """Decode a short InvokeRequest whose actor and method are cached. This is the fast path of `read_call`.
+    """Decode a short InvokeRequest whose actor and method are in the cache. This is the fast path of `read_call`.
 
-    The function guesses that the names of actor and method end at the first bytes that look like arguments. A wrong
-    guess is harmless, because it matches no cached names.
+    The request begins with the names of the actor and the method. Instead of parsing them, this searches for the first
+    bytes that look like the field `arguments`, and looks up all bytes before them in the cache. If the search stops at
+    a wrong place, the lookup finds nothing, and the result is None.
 
     Returns:
-        The actor, the method, the arguments, the call's id, and how often nodes have forwarded the call. None for all
-        other messages, and for calls that only nodes may make.
+        The actor, the method, the arguments, the call's id, and how often nodes have forwarded the call. None if the
+            fast path does not apply, which includes the calls that only nodes may make.
     """
     if (found := _ARRAY(data, 0, _SHORT)) is None or (names := _KNOWN.get(data[: (at := found.start())])) is None:
         return None

@@ -193,8 +193,9 @@ def _head(kind: str, client: str, seq: int, since: int) -> bytes:
 def load_command(data: bytes) -> RaftCommand:
     """Parse the bytes that `dump_command` returned. Raises OrbitError, struct.error or ValueError for other bytes.
 
-    The first letter identifies the format. An unknown letter raises ConfigurationError, as the sign of a newer release.
-    So the caller must verify its checksum first, or damage would be reported as a newer format.
+    The first byte is a letter that identifies the format. An unknown letter is taken for the format of a newer release,
+    and raises ConfigurationError. Damaged data could look the same, so the caller must verify the data's checksum
+    first.
     """
     letter = data[:1]
     if letter == b"M":

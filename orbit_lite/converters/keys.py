@@ -94,8 +94,9 @@ class NamespacedAddressableReferenceConverter(
 class ReferenceTextConverter:
     """Converts an actor's reference to and from the two text fields, type and key, of a transaction message.
 
-    The text form loses the key's kind: StringKey("42"), Int32Key(42) and Int64Key(42) look the same, as do
-    StringKey("no-key") and NoKey. The receiver's `key_kinds` decides which one it is.
+    The text does not show the key's kind. StringKey("42"), Int32Key(42) and Int64Key(42) have the same text, and so
+    have StringKey("no-key") and NoKey. So `from_text` takes the function `key_kinds`, which returns the kind of key
+    that an actor type uses.
     """
 
     @staticmethod

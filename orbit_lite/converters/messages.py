@@ -39,8 +39,8 @@ __all__ = [
 class InvocationReasonConverter:
     """Converts between InvocationReason and the protobuf type InvocationReasonProto.
 
-    This is the only enum whose unknown numbers are accepted: like Orbit-RS, we read them as INVOCATION. That is safe:
-    `attempts` counts the hops of a re-routed message.
+    An unknown number is read as INVOCATION, as Orbit-RS does. All other enums refuse unknown numbers. Here they do no
+    harm: even if a re-routed message is mistaken for a new call, its field `attempts` still counts its hops.
     """
 
     @staticmethod

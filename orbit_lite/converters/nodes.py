@@ -43,7 +43,10 @@ class NodeIdConverter(Converter[NodeId, NodeIdProto]):
 
     @staticmethod
     def from_proto(proto: NodeIdProto) -> NodeId:
-        """Return the node id, without the parentheses that Orbit-RS leaves in the parts of ids that it received."""
+        """Convert a NodeIdProto to a NodeId, and strip stray parentheses from its namespace and key.
+
+        Orbit-RS leaves those parentheses in when it parses an id from the text form `(namespace:key)`.
+        """
         state = fields(proto)
         key, namespace = text(state, "key", LONGEST_NODE_ID), text(state, "namespace", LONGEST_NODE_ID)
         at_fault = "namespace" if key.rstrip(")") else "key"
@@ -66,7 +69,7 @@ _STATUSES = {status.value: status for status in NodeStatus}
 class NodeStatusConverter:
     """Converts between NodeStatus and the protobuf type NodeStatusProto.
 
-    An unknown number is an error, since it would be unsafe to assume ACTIVE.
+    An unknown number raises ConversionError. It is not read as the default, ACTIVE, because the node may not be active.
     """
 
     @staticmethod

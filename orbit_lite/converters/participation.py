@@ -115,7 +115,13 @@ class ClientRequests:
         return b"\x12%b%b\x20%b%b" % (varint(len(call)), call, varint(number), self._in_call)
 
     def first_call(self, call: bytes, number: int, id: str, since: int) -> bytes:
-        """Return the encoded TransactedCall for the first call of a transaction's attempt, which begins the attempt."""
+        """Return an encoded TransactedCall that begins an attempt of a transaction, and makes its first call.
+
+        Args:
+            call: the encoded InvokeRequest, from `write_call`.
+            number: identifies the attempt among the attempts of this client.
+            id: the transaction's id.
+        """
         beginning = _field(b"\x2a", id), self._in_call, self._since, self._long(since)
         return b"\x12%b%b\x20%b%b%b%b%b" % (varint(len(call)), call, varint(number), *beginning)
 
@@ -131,17 +137,20 @@ class HeldConverter(Converter[Held, lite.Held]):
 
 
 class TransactedResultConverter:
-    """Converts a call's JSON result to and from a TransactedResult.
+    """Converts the JSON result of a call within a transaction to and from the message TransactedResult.
 
-    A `Tentative` result also carries the transaction's lock and uncommitted change. A plain string carries neither.
+    The result is a plain str, or an instance of the subclass `Tentative`. A `Tentative` also describes the lock that
+    the transaction holds on the actor, and the actor's uncommitted change. Both are converted too.
     """
 
     @staticmethod
     def to_proto(value: str, *, is_packed: bool = False) -> lite.TransactedResult:
-        """Convert a call's JSON result to its message.
+        """Convert the JSON result of a call within a transaction to a TransactedResult.
 
         Args:
-            is_packed: whether to send the lock and the change as packed bytes. Pass the call's `reads_packed`.
+            is_packed: whether to use a compact binary form, instead of a sub-message, for the transaction's lock and
+                uncommitted change. Pass the request's field `reads_packed`, which says whether the caller can read that
+                form.
         """
         if is_packed and isinstance(value, Tentative):
             return lite.TransactedResult(str.__str__(value), packed_held=_pack_held(value.held))

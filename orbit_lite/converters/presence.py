@@ -73,9 +73,10 @@ def fields(message: betterproto.Message) -> Fields:
 
 
 def build(cls: type[_M], /, **values: object) -> _M:
-    """Return a message with these fields; None leaves a field unset.
+    """Return a message of the class `cls` with these fields. A value of None leaves its field unset.
 
-    As a sub-message, the result counts as present even if it is empty, as the message of a YES vote is.
+    If the result is put into another message, it counts as set there, and is sent even if it has no fields. For
+    example, a transaction's YES vote is such an empty sub-message.
     """
     oneof_of = _oneof_of(cls)
     message, state = plan_of(cls).new()

@@ -123,9 +123,10 @@ def unpack_change(read: Read) -> Change:
 
 
 def carry_change(packed: bytes, extent: Extent) -> Change:
-    """Wrap the packed bytes of an actor's change in a Change, so that a coordinator can copy them into the log.
+    """Wrap the binary form of an actor's change in a Change, without decoding all of it.
 
-    Only the actor, the epoch and the versions are decoded now. Raises ParseError, or an error listed in UNREADABLE.
+    A transaction's coordinator can then copy the bytes into the log as they are. Only the actor, the epoch and the
+    versions are decoded now; the rest is decoded on demand. Raises ParseError, or an error listed in UNREADABLE.
     """
     change = _blank()
     change.epoch, change.read, change.version, size, _, _ = _CHANGE.unpack_from(packed)
@@ -193,7 +194,10 @@ def change_to_proto(change: Change, actor: str) -> lite.RecordChange:
 
 
 def check_fields(message: object) -> None:
-    """Raise ParseError if a log entry's message has unknown fields at any depth, which a newer release has written."""
+    """Raise ParseError if a log entry's protobuf message, or any message nested in it, has unknown fields.
+
+    Such fields mean that a newer release has written the entry.
+    """
     present = vars(message)  # reading an absent list or message creates it
     if present.get("_unknown_fields"):
         raise ParseError(f"a {type(message).__name__} has fields that this version does not know: upgrade this node")
@@ -209,9 +213,10 @@ def change_from_proto(proto: lite.RecordChange) -> Change:
 
 
 def stored_from_proto(proto: lite.RecordChange) -> Change:
-    """Convert a RecordChange to a change whose actor, index keys and scheduled calls stay in their stored forms.
+    """Convert a RecordChange message to a Change, without parsing its actor, index keys and scheduled calls.
 
-    Raises ValueError if a list of alternating keys and values lacks its last value.
+    The Change keeps those three in the form in which they are stored. The message encodes some maps as flat lists of
+    alternating keys and values; this raises ValueError if such a list has an odd length.
     """
     change, get = _blank(), vars(proto).get  # reading an absent list creates it
     change.stored_actor, change.epoch, change.read, change.version = proto.actor, proto.epoch, proto.read, proto.version

@@ -81,7 +81,8 @@ def reference_in(state: Fields, prefix: str, key_kinds: KeyKinds) -> Addressable
 class TransactionOperationConverter:
     """Converts between TransactionOperation and the protobuf type TransactionOperationProto.
 
-    The data fields hold JSON text. Orbit-RS sends "" for data that it could not write; that is an error here, not null.
+    The fields `operation_data` and `compensation_data` hold JSON text. Orbit-RS sends an empty string there if it has
+    failed to serialize the data. So an empty string raises ConversionError, and is not read as JSON's null.
     """
 
     @staticmethod

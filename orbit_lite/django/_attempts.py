@@ -25,14 +25,18 @@ from orbit_lite.telemetry._tracebacks import traceback_text
 
 @dataclass(kw_only=True)
 class TaskAttempt:
-    """One attempt at running a Django task. Each `run_…` method returns the record that the workflow step saves.
+    """One attempt at running a Django task.
+
+    A task runs as the step of a workflow. Each `run_…` method returns an `Attempt` record, which that step saves as its
+    result.
 
     Attributes:
         sender: the backend's class, which Django's signals name as their sender.
         alias: the backend's name in the setting `TASKS`.
-        report: the run's report. Its last attempt is this attempt.
-        is_last: no retry is left.
-        has_returned: the task has returned. If its value cannot be saved, a retry would only repeat its effect.
+        report: the state of the task's run, with a list of its attempts. The last item is this attempt.
+        is_last: whether no retry is left.
+        has_returned: whether the task's function has returned. A failure after that, such as a return value that cannot
+            be saved, is not retried, because a retry would only repeat the task's effects.
     """
 
     task: Task
@@ -141,9 +145,10 @@ async def _await(result: TaskResult) -> Any:
 
 
 def _as_failure(error: BaseException) -> RuntimeError:
-    """Return a RuntimeError for a task's KeyboardInterrupt or GeneratorExit, which a step would not count as a failure.
+    """Return a RuntimeError to raise in place of a task's KeyboardInterrupt or GeneratorExit.
 
-    Ctrl-C cannot be the cause, because a node handles signals itself.
+    The workflow step that runs the task would not record these two exceptions as a failure. A KeyboardInterrupt here
+    comes from the task's own code and never from Ctrl-C, because the node handles signals itself.
     """
     return RuntimeError(f"the task has raised {type(error).__name__}")
 
@@ -153,9 +158,11 @@ def _timeout() -> TimeoutError:
 
 
 class _TaskFailed(Exception):
-    """Carries a task's exception from the worker process to the node. The worker has sent any signal that was due.
+    """Carries a task's exception from the worker process to the node.
 
-    Its arguments are the exception, and the attempt's `has_returned`.
+    The worker has already sent Django's signals for the attempt, so the node must not send them again.
+
+    `args` has two items: the task's exception, and whether the task's function had returned before the failure.
     """
 
 
@@ -180,9 +187,10 @@ class _InWorker:
 
 @asynccontextmanager
 async def _own_thread() -> AsyncIterator[None]:
-    """Give the block its own thread for `sync_to_async` and the ORM, as Django does for an ASGI request.
+    """Give the `async with` block its own thread for `sync_to_async` and the ORM, as Django does for an ASGI request.
 
-    Signals need that thread, too. If it were shared, a slow query would hold up the async tasks of all queues.
+    Django's signals run their synchronous receivers on that thread, too. By default all async tasks would share one
+    such thread, so one slow query would hold up the async tasks of all queues.
     """
     stack = AsyncExitStack()
     await stack.enter_async_context(ThreadSensitiveContext())

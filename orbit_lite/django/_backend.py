@@ -60,9 +60,10 @@ class _NewRun(NamedTuple):
 
 
 class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
-    """A Django task backend that sends each task to a node at once.
+    """A Django task backend that sends each task to a node at once, without an outbox table.
 
-    It finds the nodes in the same way as the launch of a job, and connects on first use.
+    It finds a node in the same way as the library's `Jobs` do when they launch a background job. It connects on first
+    use.
     """
 
     supports_defer = True
@@ -188,7 +189,8 @@ class OutboxBackend(Backend):
     def _has_local_node(self, task: Task, row: Row) -> bool:
         """Return whether a node in this process may already have started the task in this row of the outbox.
 
-        The caller then asks that node for the result. In a test, that request also starts the fixture `orbit_node`.
+        If so, the caller asks that node for the task's result. In a test, the node may be the in-memory node of the
+        pytest fixture `orbit_node`, which that request starts if it is not running yet.
         """
         return not row.problem and local_nodes.find(self._type_of(task)) is not None
 

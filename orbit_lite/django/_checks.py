@@ -71,9 +71,10 @@ def _problems(threads: int) -> Iterator[checks.CheckMessage]:
 
 
 def _check_transaction_mode() -> Iterator[checks.CheckMessage]:
-    """Warn if the outbox is in SQLite with deferred transactions.
+    """Warn if the outbox is in an SQLite database whose transactions use the mode DEFERRED.
 
-    SQLite fails such a transaction at once if it reads, and then writes while a node writes.
+    Such a transaction takes the write lock only at its first write. If it has read before, and a node is writing to the
+    outbox at that moment, it fails at once with "database is locked".
     """
     connection = outbox_connection()
     if connection is None or connection.vendor != "sqlite":

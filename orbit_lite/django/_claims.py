@@ -22,7 +22,10 @@ _JOINING: Final = 5.0
 
 
 def new_claim(node_id: NodeId) -> int:
-    """Return a new number with which a node claims rows of the outbox: its signature, followed by random bits."""
+    """Return a new number with which a node marks the outbox rows that it claims.
+
+    The high bits identify the node, by a constant and a hash of its id. The low bits are random.
+    """
     return (_signature(node_id) << _BITS) + secrets.randbits(_BITS)
 
 
@@ -41,11 +44,18 @@ class Strangers:
 
     @property
     def has_suspects(self) -> bool:
-        """Whether a node that is not known as a member has claimed outbox rows. `are_found` judges such nodes."""
+        """Whether outbox rows were claimed by a node that is not known as a member of this cluster.
+
+        Such a node may only have joined recently. `are_found` decides whether it belongs to another cluster.
+        """
         return bool(self._suspects)
 
     def see(self, claims: Iterable[int], now: float) -> None:
-        """Remember the nodes that have made these recent claims of outbox rows, unless they are known members."""
+        """Note the nodes that have recently claimed outbox rows, if they are not known as members of this cluster.
+
+        Args:
+            claims: the claim numbers from those rows. Each contains a hash of the claiming node's id.
+        """
         for claim in claims:
             signature = claim >> _BITS
             if signature >> _BITS == _CONSTANT and signature not in self._members:
@@ -54,8 +64,8 @@ class Strangers:
     def are_found(self, members: Iterable[NodeId], now: float) -> bool:
         """Return whether a node of another cluster takes tasks from the outbox.
 
-        That is a node which has claimed rows, and has not appeared among the `members` in time. It is then forgotten
-        until its next claim.
+        A node counts as such if it has claimed rows, and is still not among the `members` `_JOINING` seconds later.
+        Each such node is reported once, and then forgotten until it claims rows again.
         """
         self._members.update(map(_signature, members))
         suspects = {signature: seen for signature, seen in self._suspects.items() if signature not in self._members}

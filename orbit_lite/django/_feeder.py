@@ -181,9 +181,10 @@ class _OutboxFeeder:
             )
 
     def _ask_node(self) -> list[NodeId] | None:
-        """Ask the event loop for the cluster's members. Return None if the node takes no work, or does not answer.
+        """Get the cluster's members from the node's event loop. Return None if the node should take no tasks now.
 
-        So a node whose loop is stuck claims no row.
+        That is the case if the node accepts no work, or if its event loop does not answer in time. The caller claims no
+        rows after None, so a node with a blocked event loop leaves them to other nodes.
         """
         node = self._node
         answer: Future[list[NodeId] | None] = Future()

@@ -18,7 +18,10 @@ _DEFAULTS: Final[Mapping[str, Any]] = {"concurrency": 8, "keep": "7d", **_TASK_D
 
 
 def name_in_cluster(alias: str, name: str) -> str:
-    """Return the name that a backend's task or queue has in the cluster."""
+    """Return the name under which the cluster knows a Django task or queue.
+
+    It is `alias.name`, where `alias` is the backend's name in `TASKS`. For the backend "default", it is just `name`.
+    """
     return name if alias == "default" else f"{alias}.{name}"
 
 
@@ -32,12 +35,12 @@ class TaskOptions(NamedTuple):
 
 
 class Options:
-    """The validated options of one backend in the setting `TASKS`. Raises ImproperlyConfigured.
+    """The validated options of one backend in the setting `TASKS`. Invalid options raise ImproperlyConfigured.
 
     Attributes:
-        of_tasks: the options of the tasks that have their own, by the task's module path.
-        limits: each queue's concurrency, by Django's name of the queue.
-        workflows: the decorator that declares a workflow in each queue, by Django's name of the queue.
+        of_tasks: the options that are set for individual tasks, by the task's module path.
+        limits: how many tasks of each queue may run at once, by the queue's name in Django.
+        workflows: for each queue, by its name in Django, a `workflow` decorator whose workflows run in that queue.
     """
 
     def __init__(self, alias: str, queues: Collection[str], options: Mapping[str, Any]) -> None:

@@ -50,10 +50,11 @@ def sqlite_file(connection: Any) -> Path | None:
 
 
 def project_identity() -> str:
-    """Return a text that distinguishes this project from others on the machine.
+    """Return a text that distinguishes this Django project from other projects on the machine.
 
-    It is the database's address, or else the name of the settings module. The project's folder would change with each
-    deploy, and many projects call their settings `config.settings`.
+    The text is the database's address, or the name of the settings module if the database has no address. The module's
+    name is only the second choice, because many projects use the same name, such as `config.settings`. The project's
+    folder is not used, because it may change with each deploy.
     """
     connection = outbox_connection() or connections[DEFAULT_DB_ALIAS]
     database = connection.settings_dict

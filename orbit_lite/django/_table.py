@@ -79,7 +79,11 @@ class Table:
         return None if due is None else max(0, int(due) - _time_in(0)) / 1000
 
     def claims_ending(self, earliest: float, latest: float) -> list[int]:
-        """Return the claim numbers of some outbox rows whose claims expire `earliest` to `latest` seconds from now."""
+        """Return the claim numbers of up to 200 outbox rows whose claims expire within a period.
+
+        The period lasts from `earliest` to `latest` seconds from now. A node writes a claim number, which identifies
+        the node, into each row that it takes.
+        """
         window = f"due BETWEEN {_time_in(earliest)} AND {_time_in(latest)}"
         found = self._execute(f"SELECT claim FROM {_NAME} WHERE {window} AND failures = 0 LIMIT 200")
         return [claim for (claim,) in found]

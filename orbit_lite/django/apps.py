@@ -15,9 +15,10 @@ class OrbitConfig(AppConfig):  # type: ignore[misc]  # Django ships no types
     label = "orbit_lite"
 
     def ready(self) -> None:
-        """Register the system check of the settings.
+        """Register the Django system check that validates the project's settings.
 
-        Django runs a backend's own checks only if the project has loaded its tasks by then.
+        It is registered here, and not left to the backend's `check` method. Django calls that method only if the
+        project has already imported its tasks when the checks run.
         """
         if our_backends():
             checks.register(_check_settings)

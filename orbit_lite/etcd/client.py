@@ -255,9 +255,10 @@ class Etcd:
             await self._failover.call(methods.COMPACT, pb.CompactionRequest(revision, physical=True), timeout)
 
     async def status(self, *, timeout: Duration = 2.0) -> list[MemberStatus]:
-        """Ask each endpoint about itself. If an endpoint does not answer, its `problems` say why.
+        """Ask each endpoint for its status. For an endpoint that does not answer, `problems` says why.
 
-        Recent versions of etcd tell the other fields only to root.
+        Recent versions of etcd give their status only to the user root. For other users, the result only shows whether
+        each endpoint answers, and its other fields keep their defaults.
         """
         timeout = seconds_of(timeout, "timeout")
         members = await asyncio.gather(*(self._status(channel, timeout) for channel in self._failover.channels))

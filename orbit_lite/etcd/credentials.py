@@ -132,9 +132,10 @@ class Login:
 
 
 def lifetime(token: str, now: float) -> float:
-    """Return the seconds from the Unix time `now` for which a new token can be expected to work.
+    """Return for how many seconds a new auth token is expected to work. `now` is the current Unix time.
 
-    Only a JWT says when it expires. A wrong guess costs one refused call, which the client repeats with a new token.
+    A JWT states its expiry. For any other token, the result is a guess (`TOKEN_TTL`). If the token expires earlier,
+    etcd refuses one call, and the client repeats that call with a new token.
     """
     try:
         _, claims, _ = token.split(".")

@@ -23,20 +23,26 @@ _EVENT_BYTES = 200
 
 
 def has_watch_fixes(version: str) -> bool:
-    """Return whether this version of etcd is free of two bugs that lose events. An unknown version is not.
+    """Return whether this version of etcd is free of two bugs by which watches lose events.
 
-    Older ones answer a request for progress before they have sent the events up to that revision. And they skip a
-    deletion if a watch starts at its revision after a compaction at that same revision.
+    The result is False for a version that cannot be parsed. The bugs are:
+
+    - etcd reports that a watch has reached a revision before it has sent all events up to that revision.
+    - etcd skips a deletion at revision N if the history was compacted at N, and the watch starts at N.
     """
     numbers = tuple(map(int, re.findall(r"[0-9]{1,9}", version[:40])[:3]))
     return numbers >= (3, 5, 18)
 
 
 class Cursor:
-    """Turns etcd's watch responses into the events of whole revisions, and remembers the last revision.
+    """Tracks how far a watch has come, and extracts the events from etcd's watch responses.
+
+    etcd may split the events of one revision over several responses. The cursor returns them only when all have
+    arrived.
 
     Args:
-        revision: all events up to this revision were returned. None begins where etcd is when it creates the watch.
+        revision: the revision up to which the caller has all events. With None, the cursor starts at the revision that
+            etcd has when it creates the watch.
     """
 
     def __init__(self, revision: int | None) -> None:
@@ -45,9 +51,9 @@ class Cursor:
         self._held_bytes = 0
 
     def receive(self, response: pb.WatchResponse) -> list[Event]:
-        """Return the new events that this response completes.
+        """Take one watch response, and return the new events of all revisions that have now arrived completely.
 
-        Raises Compacted, or another OrbitError with the reason for which etcd ended the watch.
+        If etcd has ended the watch, raise Compacted, or another OrbitError with etcd's reason.
         """
         if response.compact_revision:
             raise Compacted(

@@ -42,7 +42,11 @@ _INTERRUPTIONS = ("server stopped", "raft: stopped", "context deadline exceeded"
 
 
 def translate(error: OrbitError) -> OrbitError:
-    """Return the error with the class, `executed` and `retryable` that etcd's text implies."""
+    """Return a more precise error for a failed call of etcd, based on the message that etcd has sent.
+
+    The message can determine the error's class, whether the call may have run (`executed`), and whether a retry can
+    help (`retryable`).
+    """
     if not isinstance(error, RpcError):
         return error
     for text, (kind, advice) in _REFUSALS.items():

@@ -93,10 +93,11 @@ class Failover:
         is_idempotent: bool,
         needs_leader: bool = True,
     ) -> R:
-        """Run `attempt(channel, seconds)` on one member of etcd after the other, until it succeeds.
+        """Call `attempt(channel, seconds)` for one member of etcd after the other, until an attempt succeeds.
 
-        If no attempt succeeds, raise the last error of a member that could be reached, if there was such a member. The
-        error's `executed` is NO only if none of the attempts can have taken effect.
+        If none succeeds, raise the last error. An error from a member that could be reached is preferred to a later
+        failure to connect. The error says that the call did not run (`Executed.NO`) only if that is certain for every
+        attempt.
         """
         login, now = self.login, monotonic()
         end = now + (self.timeout if timeout is None else seconds_of(timeout, "timeout"))

@@ -28,7 +28,10 @@ _HEADER = re.compile(rb"\x0a[\x08-\x7f]\x08%b\x10%b\x18(%b)\x20%b" % (_ID, _ID, 
 
 
 class Revision(int):
-    """Decodes only the revision from etcd's response to a put. It skips the header's two 64-bit ids, which are slow."""
+    """A stand-in for the class of etcd's response to a put, which decodes only the revision.
+
+    It skips the two 64-bit ids in the response's header, because they are slow to decode.
+    """
 
     @staticmethod
     def FromString(data: bytes) -> int:  # noqa: N802  # the name by which a channel decodes

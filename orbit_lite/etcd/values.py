@@ -98,7 +98,10 @@ class MemberStatus:
 
 
 def to_bytes(data: str | bytes) -> bytes:
-    """Return the bytes of a key or a value. Raises TypeError for other types: None or 0 would be stored as empty."""
+    """Return a key or a value as bytes.
+
+    Raises TypeError unless it is a str or bytes. Without this check, None or 0 would silently be stored as empty.
+    """
     if isinstance(data, str):
         return data.encode("utf-8", "surrogateescape")
     if isinstance(data, bytes):

@@ -133,9 +133,9 @@ class Watch:
                 await stream.call.send_message(pb.WatchRequest(progress_request=pb.EmptyRequest()))
 
     async def _probe(self, channel: PooledChannel, timeout: float) -> bool:
-        """Return whether the member's version is free of the bugs that lose events.
+        """Ask an etcd member for its version. Return whether that version has the fixes of `has_watch_fixes`.
 
-        Raises OrbitError without an answer.
+        Earlier versions can lose a watch's events. Raises OrbitError if the member does not answer.
         """
         try:
             return has_watch_fixes((await self._failover.status(channel, timeout)).version)
@@ -180,7 +180,10 @@ class Watch:
             return _Stream(channel, call, has_fixes, closing.pop_all())
 
     def _start(self, current: pb.ResponseHeader, *, has_fixes: bool) -> int:
-        """Return the revision at which a new stream begins. Raises Compacted if etcd has lost its history."""
+        """Return the `start_revision` for the watch's next stream.
+
+        Raises Compacted if etcd was replaced or restored from a backup since the watch's last event.
+        """
         revision, self._cluster_id = self._cursor.revision, self._cluster_id or current.cluster_id
         if revision is None or revision < self._request.start_revision:
             return self._request.start_revision

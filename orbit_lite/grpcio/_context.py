@@ -180,7 +180,10 @@ class Context:
 
 
 class _Requests(Iterator[Any]):
-    """The request iterator of a handler that runs in a thread. After the first `next`, the event loop reads ahead."""
+    """The iterator over a stream of requests, for a handler that runs in a thread.
+
+    From the first `next` on, a task in the event loop receives further requests in advance, and buffers them.
+    """
 
     def __init__(self, context: ThreadContext) -> None:
         self._context = context
@@ -382,9 +385,10 @@ class ThreadContext(Context, api.ServicerContext):
         return is_sent
 
     def _write(self, reply: object) -> None:
-        """Queue a non-blocking handler's reply for the event loop to send. The reply None ends the call.
+        """Queue a reply for the event loop to send. Passing None ends the call.
 
-        This may also be called in the event loop's own thread.
+        This is the callback through which a handler with grpcio's flag `experimental_non_blocking` sends its replies.
+        It may be called from any thread, including the event loop's.
         """
         if reply is None:
             self._has_returned = True

@@ -93,7 +93,8 @@ def composite_channel_credentials(channel_credentials: Any, *call_credentials: C
 def compute_engine_channel_credentials(call_credentials: CallCredentials) -> Any:
     """Return TLS credentials that trust the default CAs, combined with `call_credentials`.
 
-    Google Cloud's clients call this everywhere. TLS suffices for them, since only DirectPath needs ALTS.
+    Google Cloud's clients call this function even outside Google's network. grpcio's version also supports ALTS,
+    Google's own transport security. These clients need ALTS only for Google's DirectPath, and otherwise use TLS.
     """
     return composite_channel_credentials(ssl_channel_credentials(), call_credentials)
 

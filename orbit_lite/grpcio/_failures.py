@@ -34,12 +34,12 @@ def details_of(error: OrbitError) -> str:
 
 
 def details_of_call(error: OrbitError, head: HeaderBlock | None, tail: HeaderBlock | None) -> str:
-    """Return the details of a client's call.
+    """Return the text that `details()` gives for a failed client call.
 
     Args:
-        error: the engine's error.
-        head: the headers of the response, if they have arrived.
-        tail: the headers that have ended the call, if the server has ended it.
+        error: the error with which the underlying `orbit_lite.rpc` call has failed.
+        head: the headers of the response, or None if they have not arrived.
+        tail: the server's final headers, normally trailers. None if the server has not ended the call.
     """
     fields = {} if head is None else dict(head.fields)
     status = fields.get(":status", "200")
@@ -57,7 +57,11 @@ def describe(call: object, code: Any, details: Any, debug_error_string: Any) -> 
 
 
 class _RPCState:
-    """The final status and metadata of a call. Its arguments are grpcio's, since users' tests build errors from it."""
+    """The final status and metadata of a call.
+
+    The constructor takes the same arguments as grpcio's private class of this name, because users' tests use that class
+    to build errors.
+    """
 
     debug_error_string: str | None = None
 

@@ -67,7 +67,10 @@ class _Finder(Loader):
         """Do nothing: a stand-in module already has all its members when it is imported."""
 
     def find_distributions(self, context: Any = None) -> Iterator[Any]:
-        """Yield a distribution `grpcio` if it is looked up by name. Without it, OpenTelemetry instruments nothing."""
+        """Make `importlib.metadata` report `grpcio` as installed, when that distribution is looked up by name.
+
+        OpenTelemetry instruments gRPC calls only if it finds that distribution.
+        """
         if getattr(context, "name", None) == "grpcio":
             library = sys.modules[type(context).__module__]  # importlib.metadata, or its backport
             installed = next(iter(library.MetadataPathFinder().find_distributions(context)), None)

@@ -204,13 +204,13 @@ class ClientCallDetails(_Abstract):
 
 @runtime_checkable
 class HandlerCallDetails(Protocol):
-    """A call whose handler is not chosen yet."""
+    """The method name and metadata of an incoming call, from which a server chooses the call's handler."""
 
     method: str
     invocation_metadata: Any
 
     def __init__(self, *_: object, **__: object) -> None:
-        """Let programs make an instance and fill it, which a protocol forbids by default."""
+        """Do nothing. Without its own `__init__`, a Protocol cannot be instantiated, and programs do create these."""
         return
 
 

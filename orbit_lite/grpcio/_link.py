@@ -152,7 +152,12 @@ class Link(EndpointGroup):
         _open.add(self)
 
     def _route(self, path: str, packed: str, wait_for_ready: bool | None) -> tuple[Plan, Target, Any]:
-        """Return a call's rules, headers, limits and statistics, which are the same for all endpoints."""
+        """Build the parts of a call to the method `path` that do not depend on the endpoint that gets the call.
+
+        Returns:
+            A `Plan` with the call's rules, such as for retries; a `Target` with its request headers and size limits;
+                and the method's `UnaryMethod`, which has its statistics.
+        """
         settings, rules = self.settings, self.config.of_method(path)
         if not settings.retries or not (rules.retry or rules.hedging):
             rules = rules._replace(retry=_ONCE, hedging=None)

@@ -81,7 +81,10 @@ class _CallEvent:
 
 
 class _ObservedContext(ThreadContext):
-    """Runs its handler by way of the functions in `grpc._server`, so that patches of them see each call."""
+    """A handler's context that runs the handler through the private functions of `grpc._server`, as grpcio does.
+
+    A library that monkey-patches those functions then sees each call.
+    """
 
     def _run(self, behavior: Any, data: bytes | None) -> None:
         server = sys.modules["grpc._server"]
@@ -132,7 +135,10 @@ def _core_of_credentials(credentials: ChannelCredentials) -> object:
 
 
 class _CallCore:
-    """Stands in for the private state and the C core of a grpcio call. YDB uses both to read without blocking."""
+    """Stands in for two private objects of a grpcio call: its state, and the call object of grpcio's C library.
+
+    The client of the database YDB uses both to read replies without blocking.
+    """
 
     fork_epoch = 0
     response: Any = None
@@ -160,16 +166,24 @@ def _core_of_call(call: _channel._MultiThreadedRendezvous) -> object:
 
 
 def _handle_event(reply: object, state: _CallCore, response_deserializer: object) -> tuple[()]:
-    """Store the reply that `_CallCore.operate` has read. Return no callbacks, since the call runs them itself."""
+    """Store the reply that `_CallCore.operate` has read. This stands in for grpcio's private function.
+
+    grpcio's version returns callbacks for the caller to run. This one returns none, because our calls run their
+    callbacks themselves.
+    """
     state.due.discard(_RECEIVE)
     state.response = None if reply is END else reply
     return ()
 
 
 def _is_older(ours: str, generator: str) -> bool:
-    """Return whether our grpcio version is older than the version of grpcio-tools that has generated a file.
+    """Return whether the grpcio version that we imitate is too old for a file that grpcio-tools has generated.
 
-    Only major versions are compared, since generated files have used the same few names since 1.63.
+    Only the major versions are compared. A newer minor version does no harm, because generated files have used the same
+    few names of grpcio since version 1.63.
+
+    Args:
+        generator: the version of grpcio-tools.
     """
     return int(ours.partition(".")[0]) < int(generator.partition(".")[0])
 

@@ -79,7 +79,10 @@ class _AuthContext(namedtuple("Fields", "service_url method_name"), AuthMetadata
 
 
 class _Course(Course):
-    """The attempts of a grpcio call. The first attempt continues what the fast path has begun.
+    """Chooses the endpoint for each attempt of a grpcio call.
+
+    Before this object exists, the call's fast path may already have chosen an endpoint, and sent the request. The first
+    attempt then uses that endpoint.
 
     Attributes:
         picked: the endpoint that the fast path has chosen, if any.
@@ -194,7 +197,8 @@ class Rpc:
         """Send a request, or end the request stream if `request` is END. Return False if the call ends first.
 
         Args:
-            ahead: the bytes of requests that may stay queued when this returns.
+            ahead: how many bytes of requests the caller may queue without waiting. Beyond that, this method waits until
+                the queue is empty.
         """
         data: Any = END if request is END else self._serialize(request)
         if ahead or data is END or len(data) > SLICE or not self._send_here(data):
@@ -226,7 +230,11 @@ class Rpc:
         return self._deserialize(data)
 
     def want_status(self) -> None:
-        """Let a streaming call end although replies are unread, since the program waits for its status."""
+        """Note that the program is waiting for the status of a call with a stream of replies.
+
+        Such a call normally ends only when the program has read all replies. From now on, it can end with unread
+        replies.
+        """
         if not self.ends and self.method.server_streaming:
             self._wants_status = True
             self._notify_loop()
@@ -273,13 +281,16 @@ class Rpc:
     # ---------------------------------------------------------------- the loop's side
 
     def change(self, is_met: Callable[[], object] = bool) -> Wakeup:
-        """Return an awaitable that completes when `is_met` holds, or when the call ends."""
+        """Return an awaitable that completes when the call ends, or when a change makes `is_met()` true.
+
+        The default condition is never true, so it waits only for the end of the call.
+        """
         waiter = Wakeup(self.link.loop)
         self._waiters[waiter] = is_met
         return waiter
 
     async def _until(self, is_met: Callable[[], object] = bool) -> None:
-        """Wait for a condition, or for the end of the call."""
+        """Wait until `is_met()` is true, or the call has ended. The default condition is never true."""
         while not self.ends and not is_met():
             waiter = self.change(is_met)
             try:
@@ -491,10 +502,11 @@ class Rpc:
             self._sending = None
 
     def _send_now(self, data: bytes, uses_turn: bool = False) -> bool:
-        """Send a request unless it has to wait, and return whether it was sent.
+        """Send a request if that is possible without waiting, and return whether it was sent.
 
         Args:
-            uses_turn: the caller is a task, which must let other tasks run from time to time.
+            uses_turn: pass True from an asyncio task. The result is then also False when the task has sent so many
+                messages in a row that it should let other tasks run.
         """
         call = self._sending
         try:
@@ -536,7 +548,10 @@ class BaseCall:
 
 
 class _Blocked:
-    """A lock on which a thread waits. It has the methods of a `Wakeup`, so the loop wakes threads and tasks alike."""
+    """A lock on which a thread blocks until the event loop wakes it.
+
+    It has the same methods as `Wakeup`, for which tasks wait. So the loop can wake both kinds of waiter in one way.
+    """
 
     def __init__(self) -> None:
         self.lock = threading.Lock()

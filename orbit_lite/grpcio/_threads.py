@@ -108,7 +108,10 @@ def call_back(callback: Callable[..., object], *args: object) -> None:
 
 
 def complete(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine to its end without an event loop, and return its result. It may block, but must not suspend."""
+    """Run a coroutine to its end without an event loop, and return its result.
+
+    The coroutine may block the thread. If it suspends to wait for an event loop, this raises RuntimeError.
+    """
     try:
         work.send(None)
     except StopIteration as stop:

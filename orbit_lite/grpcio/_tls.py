@@ -56,7 +56,11 @@ def _shared_context(roots: bytes | None, key: bytes | None, chain: bytes | None,
 
 
 def _names_of(key: bytes, chain: bytes) -> list[str]:
-    """Return the host names of a certificate, by a TLS handshake in memory: `ssl` has no other way to parse it."""
+    """Return the host names in a certificate.
+
+    The `ssl` module parses only the certificate of a peer. So this performs a TLS handshake in memory, with a server
+    that presents the certificate.
+    """
     trusting, up, down = context_of(chain, None, None, is_server=False), ssl.MemoryBIO(), ssl.MemoryBIO()
     trusting.check_hostname = False
     trusting.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN

@@ -164,7 +164,11 @@ class Budgets:
         self._last_ping = now
 
     def late(self, size: int) -> None:
-        """Count DATA for a stream that was reset as useful traffic, up to the bytes that were then still in flight."""
+        """Account for `size` bytes of DATA that have arrived for a stream that was already reset.
+
+        The peer may have sent them before it learned of the reset. So they count as useful traffic, up to the bytes
+        that the reset streams' flow-control windows still allowed. Any further bytes count as waste.
+        """
         excused = min(size, self.in_flight)
         self.in_flight -= excused
         self.useful += excused

@@ -38,10 +38,12 @@ _NO_IDS: dict[int, bool] = {}
 
 
 class Connection:
-    """One end of an HTTP/2 connection: its state, and the methods that send frames. Its first output is the preface.
+    """One end of an HTTP/2 connection: its state, and the methods that send frames.
 
-    Users call the methods and read the first group of attributes in `__init__`. The second group is for the readers in
-    this package, which also change it.
+    A new connection already has the connection preface in its output.
+
+    `__init__` defines two groups of attributes. Users of the class may read the first group. The second group is
+    internal: the frame readers of this package read and change it.
 
     Args:
         client: whether this is the client's end.
@@ -422,13 +424,13 @@ class Connection:
             del ids[next(iter(ids))]
 
     def release(self, stream_id: int) -> bool:
-        """Report that the work on a stream has ended. Call this once for each stream.
+        """Report that the application has finished its work on a stream. Call this once for each stream.
 
-        This frees the window that the stream has borrowed (lending.py) and, on a server, its place under the stream
-        limit.
+        Any extra flow-control window that the stream has borrowed (lending.py) becomes available to other streams. On a
+        server, the stream also stops counting against the limit of concurrent streams.
 
         Returns:
-            Whether other streams got the freed window, so that there is new output.
+            Whether waiting streams got that window. If so, the connection has new output to send.
         """
         if not self.is_client:
             self.held -= 1
@@ -443,9 +445,10 @@ class Connection:
         self.took(size)
 
     def credit(self, stream: Stream, size: int) -> None:
-        """Return `size` bytes to the stream's window only. `took` does the same for the connection's window.
+        """Let the peer send `size` more bytes on this stream, because the application has read that many.
 
-        A reader that buffers incomplete messages must call `reopen` instead.
+        This affects only the stream's flow-control window. `took` does the same for the connection's window. A caller
+        that buffers a message until it is complete must call `reopen` instead of this method.
         """
         if stream.can_receive:
             stream.unreturned += size
@@ -454,11 +457,11 @@ class Connection:
                 self._widen(stream, stream.unreturned)
 
     def spare(self, is_sparing: bool) -> None:
-        """Start or stop offering smaller windows to the peer, because memory is short.
+        """Turn on or off the mode that saves memory by offering the peer smaller flow-control windows.
 
-        With a request_budget, windows stop growing, and only one large message at a time may borrow window. Otherwise
-        the windows of all streams shrink. DATA within the earlier, larger windows is still accepted, since the peer may
-        have queued it already.
+        If the setting `request_budget` is set, windows stop growing in this mode, and only one stream at a time gets
+        extra window for a large message. Without that setting, the windows of all streams shrink. DATA that fits the
+        earlier, larger windows is still accepted, since the peer may have queued it already.
         """
         self._is_sparing = is_sparing
         if self.config.request_budget is None:
@@ -468,9 +471,10 @@ class Connection:
                 self.credit(stream, 0)
 
     def _unlendable(self) -> int:
-        """Return how many bytes of the request_budget cannot be lent to streams as extra flow-control window.
+        """Return how many bytes of the setting `request_budget` are not available as extra window for streams.
 
-        These are the ordinary windows of all streams, or the whole budget while memory is short (see `spare`).
+        Normally, these are the bytes that the initial flow-control windows of all open streams take. While the
+        connection saves memory (see `spare`), it is the whole budget.
         """
         return (self.config.request_budget or 0) if self._is_sparing else self.held * self.stream_window
 
@@ -509,12 +513,14 @@ class Connection:
         return self._wished_window
 
     def expect(self, stream: Stream, size: int, *, more_follow: bool = False) -> None:
-        """Widen the stream's window, so that the peer can send the `size` bytes that the current message still lacks.
+        """Widen the stream's window, so that the peer can send the remaining `size` bytes of the current message.
 
-        If the request_budget has no room now, the window is widened later, when other messages are complete.
+        The setting `request_budget` limits the sum of all windows. If that limit is reached, the window is widened
+        later, when other streams have completed their messages.
 
         Args:
-            more_follow: whether further messages may follow. They then need not wait for the end of this message.
+            more_follow: whether further messages may follow on the stream. If so, the window also gets room for them,
+                so that the peer can send on without a pause after this message.
         """
         has_loan = self._lending is not None and self._lending.has_loan(stream.id)
         if more_follow and stream.can_receive and (size > stream.receive_window or has_loan):
@@ -533,11 +539,17 @@ class Connection:
                 self._widen(stream, short, lent=True)
 
     def is_held_up(self, stream: Stream) -> bool:
-        """Return whether the stream's message waits for window that other incomplete messages have borrowed."""
+        """Return whether the stream is waiting for extra flow-control window, to receive the rest of a large message.
+
+        It has to wait while the incomplete messages of other streams use up the connection's memory budget.
+        """
         return self._lending is not None and self._lending.is_waiting(stream.id)
 
     def _lend(self) -> bool:
-        """Lend window to the waiting streams while the budget has room. Return whether any stream got some."""
+        """Give extra flow-control window to the streams that wait for it, as far as `request_budget` allows.
+
+        Return whether any stream got some.
+        """
         lending, served = self._lending, False
         while lending is not None and (granted := lending.next(self._unlendable())) is not None:
             stream_id, size = granted
@@ -560,7 +572,7 @@ class Connection:
             stream.unreturned = 0
 
     def give_back(self) -> None:
-        """Send a WINDOW_UPDATE that returns all bytes that were read to the connection's window."""
+        """Send a WINDOW_UPDATE for the connection, for all bytes that were read since the last such update."""
         self.out += wire.window_update_frame(0, self.unreturned)
         self.receive_window += self.unreturned
         self.unreturned = 0
@@ -606,7 +618,8 @@ class Connection:
     def widen_windows(self, window: int) -> None:
         """Set the receive window of each stream to `window`, and the connection's window to a few times that.
 
-        With a request_budget, a stream's window does not grow here, but in `reopen`, when the stream is read.
+        If the setting `request_budget` is set, the streams' windows do not grow at once. Each grows later, in `reopen`,
+        when the application reads from that stream.
         """
         change = window - self.stream_window
         self._wished_window = max(self._wished_window, window)

@@ -72,7 +72,11 @@ class Malformed(Exception):
 
 
 class HeaderBlock:
-    """The decoded fields of a header block. Repetitions of a block share this object, so users may cache in `memo`."""
+    """The decoded fields of a header block.
+
+    When the peer sends the same block again, the decoder's cache returns the same object. So callers can store what
+    they have derived from the fields in the attribute `memo`, and reuse it.
+    """
 
     __slots__ = ("_problems", "content_length", "fields", "is_oversized", "memo", "plain", "untraced")
 
@@ -155,13 +159,15 @@ V = TypeVar("V")
 
 
 class _Lexicon(Generic[T, K, V]):
-    """The cached header blocks for one state of HPACK's dynamic table.
+    """The part of the header cache that is valid for one state of HPACK's dynamic table.
+
+    It maps header blocks to their encoded or decoded form.
 
     Attributes:
         table: that state of the table.
         depth: how often the table has changed since the start of the connection.
-        known: the results for blocks that leave the table unchanged.
-        steps: the results for blocks that change the table, each with the lexicon of the new table.
+        known: the entries for blocks that leave the table unchanged.
+        steps: the entries for blocks that change the table. Each also has the `_Lexicon` for the table's new state.
     """
 
     __slots__ = ("depth", "known", "steps", "table")
@@ -283,7 +289,10 @@ class HeaderDecoder:
         return HeaderBlock(fields, is_oversized=size > memory.limit or len(fields) > memory.most)
 
     def _traced(self, data: bytes) -> HeaderBlock | None:
-        """Decode a request's block that is a cached block followed by a traceparent. Return None for other blocks."""
+        """Decode a request's header block from the cache, if it is a cached block plus a final `traceparent` field.
+
+        That field differs in each request, so the whole block is never in the cache. Return None for any other block.
+        """
         begin = len(data) - _TRACE_LENGTH
         if not data.startswith(_TRACE, begin - len(_TRACE)):
             return None
@@ -337,14 +346,16 @@ class HeaderEncoder:
 
 
 class ReadyBlock:
-    """An encoded header block that a connection can send repeatedly, each time with a single `struct` call.
+    """An encoded header block, prepared so that a single `struct` call builds its HEADERS frame for any stream.
 
     Attributes:
         fields: the fields that the block encodes.
-        lexicon: the block may be reused while the encoder has this `lexicon`, that is, the same HPACK table.
-        word: the length and type of the block's HEADERS frame, as one number.
-        write: returns the HEADERS frame for `(word, flags, stream, block)`. With `before_data`, it also takes
-            `size << 8, flags, stream`, and adds the head of a DATA frame. None if the block may need several frames.
+        lexicon: identifies the state of the HPACK table for which the block was encoded. The block may be sent again
+            only while the encoder's `lexicon` is this object.
+        word: the first four bytes of the HEADERS frame (length and type), as one number.
+        write: a function of `(word, flags, stream, block)` that returns the HEADERS frame. If the object was created
+            with `before_data`, the function also appends the header of a DATA frame. It then takes three more arguments
+            for that frame: `size << 8, flags, stream`. `write` is None if the block may be too large for one frame.
     """
 
     __slots__ = ("block", "fields", "lexicon", "word", "write")

@@ -147,10 +147,11 @@ class WriteTable:
 
     @classmethod
     def limited(cls, limit: int) -> WriteTable:
-        """Return an empty table of `limit` bytes.
+        """Return an empty table with a maximum size of `limit` bytes.
 
-        The next block first announces size 0, so that both ends know that the old entries are gone, and then the new
-        size. So it never has more than the two allowed updates, however often the limit changed (§4.2).
+        The next header block will begin with two table size updates. The first sets the size to 0, which makes the peer
+        drop its old entries too. The second sets it to `limit`. These two suffice however often the limit has changed
+        since the last block, and RFC 7541 §4.2 allows no more.
         """
         return cls((), limit, limit, (0, limit) if limit else (0,))
 

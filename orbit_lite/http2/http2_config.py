@@ -21,7 +21,10 @@ LARGEST_WINDOW = (1 << 31) - 1
 
 
 class DefaultLimit(int):
-    """The default value of a limit. The library may exceed such a default, but never a limit that a program has set."""
+    """An int that marks a limit as left at its default, so that it can be told from a value that a program has set.
+
+    The library may raise a default limit on its own. It never raises a limit that a program has set.
+    """
 
     __slots__ = ()
 

@@ -28,7 +28,11 @@ _RESERVE_SHARE = 1 / 8
 
 @dataclass(slots=True)
 class Reserve:
-    """The bytes by which all flow-control windows of a server, a pool or a channel may still grow, in total."""
+    """A budget that all connections of one server, pool or channel share for enlarging their streams' windows.
+
+    Attributes:
+        free: the bytes by which the flow-control windows may still be enlarged, in total.
+    """
 
     free: float = math.inf
 
@@ -42,13 +46,17 @@ def first_window(config: Http2Config) -> int:
 
 
 class Lending:
-    """Keeps account of the extra flow-control window that one connection's streams have borrowed from its budget.
+    """Tracks the extra flow-control window that the streams of one connection have, beyond their initial windows.
 
-    Several methods take `windows`: the bytes of the budget that the initial windows of all open streams take.
+    A stream gets extra window in two ways: as a *loan* for the rest of one large message, or as a *stretch* that speeds
+    up a stream that is being read. Both are taken from the connection's budget.
+
+    Several methods take the argument `windows`. It is the sum of the initial windows of all open streams, which also
+    counts against the budget.
 
     Args:
-        budget: the connection's budget in bytes, or None for no limit.
-        reserve: a limit on stretched windows that several connections share.
+        budget: the limit, in bytes, for all windows of the connection together. None means no limit.
+        reserve: a further limit on stretches, which several connections share.
     """
 
     __slots__ = ("_budget", "_messages", "_reserve", "_stretched", "_waiting", "lent")
@@ -70,7 +78,11 @@ class Lending:
         return len(self._waiting) == 1 and self.next(windows) is not None
 
     def next(self, windows: int) -> tuple[int, int] | None:
-        """Grant the loan that has waited longest, if the budget has room. Return its stream id and size, or None."""
+        """Grant extra window to the stream that has waited longest for it, if the connection's budget allows.
+
+        Returns:
+            The stream's id and the granted bytes, or None if nothing was granted.
+        """
         for stream_id, size in self._waiting.items():
             before = self._messages.get(stream_id, 0)
             is_alone = len(self._messages) == bool(before)
@@ -91,17 +103,23 @@ class Lending:
         return stream_id in self._waiting
 
     def repay(self, stream_id: int) -> int:
-        """Take back the loan of a stream whose message is complete or no longer needed. Return its size."""
+        """Take back the extra window that a stream got for one message, and return its size in bytes.
+
+        Call this when the message is complete or no longer needed.
+        """
         self._waiting.pop(stream_id, None)
         size = self._messages.pop(stream_id, 0)
         self.lent -= size
         return size
 
     def stretch(self, stream_id: int, size: int, windows: int, returnable: int = 0) -> int:
-        """Move a stream's extra window toward `size` bytes, as far as its share allows. Return the change in bytes.
+        """Adjust the extra window that speeds up a stream toward `size` bytes. Return the change in bytes.
+
+        The stream gets at most a fixed fraction of what is left of the budget, and of the shared reserve.
 
         Args:
-            returnable: the most that the window can shrink now: the bytes read but not yet offered to the peer again.
+            returnable: the most bytes by which the window can shrink now. These are bytes that the application has
+                read, and for which no WINDOW_UPDATE was sent yet.
         """
         before = self._stretched.get(stream_id, 0)
         of_budget = (self._budget - self.lent - windows + before) * _BUDGET_SHARE
@@ -114,7 +132,7 @@ class Lending:
         return change
 
     def end(self, stream_id: int) -> None:
-        """Take back all extra flow-control window of a finished stream: both its loan and its stretched window."""
+        """Take back all flow-control window that a finished stream has got beyond its initial window."""
         self.repay(stream_id)
         stretch = self._stretched.pop(stream_id, 0)
         self.lent -= stretch

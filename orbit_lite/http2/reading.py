@@ -326,7 +326,10 @@ class FrameReader:
     # ---------------------------------------------------------------- DATA
 
     def _is_plain(self, stream_id: int, flags: int, size: int) -> bool:
-        """Return whether `size` bytes of DATA have no padding and break no rule, so frames may be joined or split."""
+        """Return whether a DATA frame of `size` bytes has no padding, and is valid without further checks.
+
+        The reader may merge the content of such frames, or deliver it in parts.
+        """
         h2 = self.connection
         stream = h2.streams.get(stream_id)
         return (

@@ -35,16 +35,18 @@ _DATA, _LAST_DATA = DATA << 8, DATA << 8 | END_STREAM
 
 
 class _Frame:
-    """The expected bytes of a HEADERS frame with a cached header block, for comparing with received bytes.
+    """The bytes that the fast path expects in a HEADERS frame with a cached header block.
 
-    If a DATA frame follows, `size` and `read` also cover the head of that frame.
+    Received bytes are unpacked by `read`, and compared with `start` and `block`. If a DATA frame is to follow, the same
+    step also unpacks the 9-byte header of that frame.
 
     Attributes:
-        start: the frame's first five bytes: length, type and flags.
-        block: the header block. If DATA follows, a zero is appended: the first byte of that frame's length must be 0.
-        size: the number of bytes that `read` covers.
-        read: unpacks start, stream id and block at a position of a buffer. If DATA follows, it also unpacks that
-            frame's length, its type with its flags, and its stream id.
+        start: the HEADERS frame's first five bytes: length, type and flags.
+        block: the encoded header block. If DATA follows, a zero byte is appended. It matches the highest byte of the
+            DATA frame's length, which must be 0.
+        size: the number of bytes that `read` unpacks.
+        read: takes a buffer and a position, and returns the received start, stream id and block. If DATA follows, it
+            also returns that frame's length, its type and flags as one number, and its stream id.
     """
 
     __slots__ = ("block", "read", "size", "start")
@@ -63,10 +65,11 @@ _frame = lru_cache(256)(_Frame)
 
 @dataclass(slots=True, eq=False, repr=False)
 class Requests:
-    """Reads consecutive small requests that have the same cached header block.
+    """A fast reader for consecutive small requests that have the same cached header block.
 
     Attributes:
-        recall: the decoder's cache lookup. This object is valid only while the decoder has the same `recall`.
+        recall: the decoder's function that looks up a header block in the cache. The decoder replaces it when the HPACK
+            table changes, and this reader is no longer valid then.
         head: the decoded header block.
         first: the expected bytes of each request's HEADERS frame.
     """
@@ -105,10 +108,11 @@ class Requests:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Responses:
-    """Reads consecutive small responses that have the same cached header block and trailers.
+    """A fast reader for consecutive small responses that have the same cached header block and trailers.
 
     Attributes:
-        recall: the decoder's cache lookup. This object is valid only while the decoder has the same `recall`.
+        recall: the decoder's function that looks up a header block in the cache. The decoder replaces it when the HPACK
+            table changes, and this reader is no longer valid then.
         head: the decoded header block.
         first: the expected bytes of each response's first HEADERS frame.
         tail: the decoded trailers.
@@ -160,17 +164,21 @@ Pattern: TypeAlias = Requests | Responses
 
 
 def may_be_whole(data: bytes | memoryview, end: int) -> bool:
-    """Return whether the frame after a header block, which ends at `end`, is short enough for this fast path."""
+    """Return whether the frame that begins at position `end` is short enough for the fast path.
+
+    `end` is where the preceding header block ends. The result is False if the frame's header has not arrived yet.
+    """
     return end + 9 <= len(data) and HEAD.unpack_from(data, end)[0] >> 8 <= _WHOLE
 
 
 def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: bool) -> Pattern | None:
-    """Return a fast-path reader for calls like the one whose first header block is `data[begin:end]`, or None.
+    """Return a fast reader for all requests or responses that begin with the header block `data[begin:end]`.
 
-    END_HEADERS must be the only flag of the block's frame.
+    Return None unless the block is in the cache and known to be valid. For a response, the same must hold for its
+    trailers. The caller must have checked that END_HEADERS is the only flag of the block's frame.
 
     Args:
-        recall: returns the cached header block for its bytes, or None. It is `HeaderDecoder.recall`.
+        recall: `HeaderDecoder.recall`, which returns the cached header block for its bytes, or None.
     """
     block = data[begin:end]
     head = recall(block)
@@ -188,11 +196,13 @@ def pattern_at(recall: Recall, data: bytes, begin: int, end: int, is_client: boo
 
 
 def _account_for_run(h2: Connection, useful: int, size: int) -> None:
-    """Update the connection's abuse budgets and its receive window for calls that the fast path has read.
+    """Do the connection's bookkeeping for a series of calls that the fast path has read.
+
+    This counts the calls as useful traffic for the limits against abuse, and updates the connection's receive window.
 
     Args:
-        useful: the calls' bytes, without the heads of their frames.
-        size: the bytes of their DATA, which are returned to the window at once.
+        useful: the number of bytes in the calls' frames, without the frame headers.
+        size: the number of bytes of DATA. They count as read at once, so the peer may send as many again.
     """
     h2.budgets.useful += useful
     h2.budgets.empty_frames = 0

@@ -28,7 +28,10 @@ def actor_to_text(actor: AddressableReference) -> str:
 
 
 def key_of(text: str) -> bytes:
-    """Return the bytes under which PostgreSQL stores a name. A long name is cut, and ends with its SHA-256 digest."""
+    """Return the bytes by which PostgreSQL identifies an actor, from its name, such as `Account:s:alice`.
+
+    A long name is truncated, and the SHA-256 digest of the whole name is appended.
+    """
     key = text.encode(errors="surrogatepass")
     return key if len(key) <= PLAIN else key[:PLAIN] + hashlib.sha256(key).digest()
 

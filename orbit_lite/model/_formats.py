@@ -51,7 +51,12 @@ def allowed_version(name: str, newest: int, release: str | None) -> int:
 
 
 def past_release(what: str, release: str | None) -> ConfigurationError:
-    """Return the error for stored data whose format is already too new for the release in `compatible_with`."""
+    """Return the error for a setting `compatible_with` that names a release which cannot read the stored data.
+
+    Args:
+        what: describes the data, which already has a newer format.
+        release: the value of the setting.
+    """
     return ConfigurationError(
         f"compatible_with={release}: {what} already has a format that release {release} cannot read, so there is no "
         "way back to it. Name a later release, or remove the setting"

@@ -95,9 +95,9 @@ class Retries:
         return not isinstance(error, DeadlockError) and (is_patient or self.pauses < _NODE_RETRIES)
 
     def pause(self, error: OrbitError, now: float, draw: float) -> float | None:
-        """Return the seconds to wait before a retry that `allow` has allowed, or None to give up.
+        """Return the seconds to wait before the next attempt, or None to give up. Call this after `allow` said yes.
 
-        A client needs no pause before it tries a node that it has not tried yet.
+        A client may skip this method, and retry at once, if it goes on to a node that it has not tried yet.
 
         Args:
             draw: a random number from 0 to 1, for jitter.
@@ -125,9 +125,12 @@ class Retries:
 
 
 def is_given_up(error: OrbitError) -> bool:
-    """Return whether a node has permanently refused this call, or a nested call, because that call crashes nodes.
+    """Return whether the error says that a node has refused a call for good, because the call crashes nodes.
 
-    Every release sends that only as a phrase in the message, so `GIVEN_UP` is part of the wire format.
+    The refused call may be the failed call itself, or a call that it has made.
+
+    No error code marks this case. Nodes of all releases mark it only by the phrase `GIVEN_UP` in the error's message,
+    so that phrase must never change.
     """
     return GIVEN_UP in error.message
 
@@ -148,8 +151,8 @@ def scheduled_pause(error: OrbitError, attempts: int, draw: float) -> float | No
 
 
 def longest_scheduled_pause(attempts: int) -> float:
-    """Return the longest delay, in seconds, before a scheduled call is retried after so many failed attempts.
+    """Return the longest delay, in seconds, before a scheduled call is retried after `attempts` failed attempts.
 
-    This also holds for a call that repeats.
+    The bound holds both for one-time calls and for calls that are scheduled to repeat.
     """
     return _SCHEDULED.after(min(max(1, attempts), SCHEDULED_ATTEMPTS), 1.0)

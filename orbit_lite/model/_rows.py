@@ -28,11 +28,12 @@ _UNIQUE, _NO_KEY, _RESERVED = 1, 2, 4
 
 @dataclass(frozen=True, slots=True)
 class Space:
-    """The store's summary of one space, which is the set of rows of one of an actor's collections.
+    """The store's summary of one *space*: the rows (key-value pairs) that make up one collection of an actor.
 
     Attributes:
-        count: the number of rows. None if the space has a floor, because nobody counts the rows that a floor drops.
-        floor: the space has no keys below this key.
+        count: the number of rows. It is None once `floor` is set, because the rows below the floor are dropped without
+            being counted.
+        floor: a lower bound for keys. All rows with smaller keys count as deleted. Empty means no bound.
         header: a few bytes for the collection's own use, such as the end of a list.
     """
 
@@ -43,15 +44,16 @@ class Space:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class SpaceChange:
-    """What a commit changes in one space, which is the set of rows of one of an actor's collections.
+    """What a commit changes in one *space*: the rows (key-value pairs) that make up one collection of an actor.
 
-    Clearing and raising the floor cost the same for any number of rows.
+    `is_cleared` and `floor` delete many rows at once, at a cost that does not depend on their number.
 
     Attributes:
-        rows: values by key; None deletes the row.
-        is_cleared: first drop all rows, the floor and the header.
-        floor: drop all keys below this key, also in `rows` and in later changes. Only clearing lowers a floor.
-        header: the new `Space.header`; None keeps it.
+        rows: the new values by key. None deletes the row.
+        is_cleared: whether to drop all earlier rows, and the space's floor and header, before the rest is applied.
+        floor: a lower bound for keys. Rows with smaller keys are dropped, even if this change or a later change writes
+            them. The bound only rises, until the space is cleared.
+        header: the new `Space.header`. None leaves it unchanged.
     """
 
     rows: Mapping[bytes, bytes | None] = field(default_factory=dict)
@@ -72,12 +74,13 @@ class IndexKey(NamedTuple):
     """An actor's key in one index of its type.
 
     Attributes:
-        name: the index's name. It must change when the meaning of the keys does.
-        key: None if the actor maintains the index but has no entry in it.
-        is_unique: if the actor gains this key, refuse the commit while another saved actor has the key or lacks the
-            index. A change that only fills in the keys of a saved actor is never checked.
-        is_reserved: the actor may need this key later, beside its present key. It is checked like a unique key, and no
-            other actor can gain it. Scans do not show it.
+        name: the index's name. If the meaning of the keys changes, the index must get a new name.
+        key: None if the actor maintains the index, but has no entry in it.
+        is_unique: whether only one actor may have this key. A commit that gives the actor the key is refused if another
+            saved actor has it. It is also refused while another saved actor is not indexed yet. The check is skipped
+            for a change that only adds the missing index keys of a saved actor.
+        is_reserved: whether the key is only reserved for later use, in addition to the actor's present key. A reserved
+            key is checked like a unique key, and no other actor can get it. Scans of the index do not show it.
     """
 
     name: str
@@ -87,7 +90,10 @@ class IndexKey(NamedTuple):
 
 
 def pack_index_keys(keys: Iterable[IndexKey]) -> bytes:
-    """Encode index keys as the log and the tables store them. Most changes only compare and copy these bytes."""
+    """Encode an actor's index keys in the binary form in which the log and the database tables store them.
+
+    Most changes never decode this form. They only compare and copy the bytes.
+    """
     parts: list[bytes] = []
     for name, key, is_unique, is_reserved in keys:
         text, flags = name.encode(), _UNIQUE * is_unique + _NO_KEY * (key is None) + _RESERVED * is_reserved
@@ -137,10 +143,10 @@ class ScanRows:
 
 @dataclass(frozen=True, slots=True)
 class RowPage:
-    """A page of an actor's rows, all read at one version of the actor's record.
+    """A page of the rows of one of an actor's collections, all read at the same version of the actor's saved state.
 
     Attributes:
-        count: the number of rows in the whole space at that version, or None if it is not counted.
+        count: the number of rows in the whole collection at that version, or None if the store does not count them.
     """
 
     version: int
@@ -172,11 +178,11 @@ class ScanIndex:
 
 @dataclass(frozen=True, slots=True)
 class ScanActors:
-    """Asks for the saved actors of a type, as an `ActorPage`, ordered by actor.
+    """A request to list the saved actors of a type, sorted by actor. The store answers with an `ActorPage`.
 
     Attributes:
-        lacking: if not empty, ask only for the actors that lack one of these indexes. The indexes are ready when no
-            such actor is left.
+        lacking: names of indexes. If there are any, list only the actors that are not yet indexed in one of them. Those
+            indexes are ready for use once the list is empty.
         after: the actor with which the previous page ended.
         with_records: whether the page has each actor's epoch, version and state.
         with_keys: whether the page has each actor's keys in all indexes.
@@ -193,7 +199,10 @@ class ScanActors:
 
 @dataclass(frozen=True, slots=True)
 class GetActors:
-    """Asks for records and index keys, as an `ActorPage` in the same order. An actor without a record has version 0."""
+    """A request for the saved records and the index keys of these actors.
+
+    The store answers with an `ActorPage` in the same order. An actor that is not saved appears there with version 0.
+    """
 
     actors: Sequence[AddressableReference]
 
@@ -219,7 +228,8 @@ class ActorPage:
     """A page of saved actors, in the order of the scan.
 
     Attributes:
-        is_by_id: whether the scan orders actors by their ids in PostgreSQL (`key_of`) instead of by their names.
+        is_by_id: whether the actors are sorted by the bytes that identify them in PostgreSQL (`key_of`), instead of by
+            their names. The two orders differ only for long names, which `key_of` shortens.
     """
 
     actors: Sequence[SavedActor]

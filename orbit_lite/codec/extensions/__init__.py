@@ -37,16 +37,18 @@ _Value = TypeVar("_Value")
 
 
 class Extension(Generic[_Extended, _Value]):
-    """A field that one .proto file adds to a message of another file. Generated modules construct these objects.
+    """A protobuf extension: a field that is declared outside the message it belongs to. Generated modules create these.
 
-    Each method raises TypeError for a message of another type, and DecodeError if the extension's bytes are invalid.
+    Each method raises TypeError if it gets a message of another type than the extended one. It raises DecodeError if
+    the extension's bytes in the message are invalid.
 
     Args:
         full_name: the extension's name, with its package.
         extended: the full name of the message that it extends.
-        field: its declaration, from `orbit_lite.codec.generated.field`.
-        hint: returns the type of its value. It is called on first use, when all classes exist.
-        nullable: whether the extension was generated with `--unset none`.
+        field: the extension's declaration, from `orbit_lite.codec.generated.field`.
+        hint: a function that returns the type of the extension's value. It is called only on first use, because that
+            type may not be defined yet when the extension is created.
+        nullable: whether the code was generated with `--unset none`, under which unset fields read as None.
     """
 
     def __init__(

@@ -45,10 +45,13 @@ def well_known(name: str) -> Callable[[type[T]], type[T]]:
 
 
 def class_named(full_name: str, *, nullable: bool) -> type[Any] | None:
-    """Return the class for a message's full name: a well-known type or an imported generated class, else None.
+    """Return the class for a message's full name, or None if it is unknown.
+
+    The known classes are protobuf's well-known types, and all generated classes that have been imported.
 
     Args:
-        nullable: whether to prefer the `--unset none` version of a well-known type.
+        nullable: for a well-known type, whether to prefer the class whose unset fields read as None. Code that is
+            generated with `--unset none` uses that class.
     """
     return _CLASSES.get((full_name, nullable)) or _CLASSES.get((full_name, False)) or CLASSES.get(full_name)
 

@@ -14,11 +14,11 @@ ChannelArgumentType = Sequence[tuple[str, Any]]
 
 
 def init_grpc_aio() -> None:
-    """Do nothing: there is no core to start."""
+    """Do nothing. In grpcio this starts the C library, which this package does not have."""
 
 
 def shutdown_grpc_aio() -> None:
-    """Do nothing: there is no core to stop."""
+    """Do nothing. In grpcio this stops the C library, which this package does not have."""
 
 
 __all__: list[str] = []  # `install` adds grpcio's names

@@ -48,7 +48,11 @@ class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
         return cast(ArgumentParser, parser)
 
     def execute(self, *args: str, **options: Any) -> None:
-        """Run Django's checks, and `handle`. With `--reload`, wait for a change if the project cannot be loaded."""
+        """Run Django's system checks, and then `handle`.
+
+        If that fails under `--reload`, for example because the project cannot be loaded, print the error and wait for a
+        file to change, instead of exiting.
+        """
         if _TRIAL in os.environ:
             return
         self._reloader = Reloader(partial(print, file=sys.stderr), _reaches_command)
@@ -81,7 +85,10 @@ def _has_tasks() -> bool:
 
 
 def _complete(loaded: LoadedConfig, *, groups: Collection[str], has_tasks: bool) -> NodeConfig:
-    """Return the user's settings with the project's setup functions, and with enough threads for its tasks."""
+    """Return the user's node configuration, extended so that the node can run the project's tasks and jobs.
+
+    This adds the setup functions that register them on the node, and enough threads for the tasks.
+    """
     config = loaded.config
     setups = _setups(config.actor_modules, groups=groups, has_tasks=has_tasks)
     config = replace(config, actor_modules=(*config.actor_modules, *setups))
@@ -93,7 +100,12 @@ def _complete(loaded: LoadedConfig, *, groups: Collection[str], has_tasks: bool)
 
 
 def _setups(chosen: Sequence[str], *, groups: Collection[str], has_tasks: bool) -> list[str]:
-    """Return the setup functions that the node needs besides the user's `--actors`."""
+    """Return the import paths of the setup functions that register the project's tasks and jobs on the node.
+
+    Args:
+        chosen: the user's `--actors`. Paths that are already among them are left out.
+        groups: the names of the project's `Jobs` groups.
+    """
     setups = []
     if has_tasks or not (groups or chosen):  # if there is nothing to host, it says what is missing
         setups.append("orbit_lite.django:setup")
@@ -103,9 +115,10 @@ def _setups(chosen: Sequence[str], *, groups: Collection[str], has_tasks: bool) 
 
 
 def _reaches_command() -> bool:
-    """Start a trial process, and return whether it gets as far as this command.
+    """Return whether the project can be loaded, by running the same command line in a trial process.
 
-    Django first loads the settings and models, and exits if they are broken.
+    Django loads the settings and models before it runs a command, and exits with an error if they are broken. If the
+    trial process gets past that, it exits successfully without serving.
     """
     trial = subprocess.run(own_command(), env=os.environ | {_TRIAL: "1"}, stdin=subprocess.DEVNULL, check=False)  # noqa: S603
     return trial.returncode == 0
