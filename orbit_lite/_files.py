@@ -48,12 +48,15 @@ def make_directory(path: Path, *, mode: int = 0o777) -> None:
 def replacing(path: Path, *, follows: bool = True) -> Iterator[IO[bytes]]:
     """Open a temporary file that durably replaces `path` when the block ends without an error. Raises OSError.
 
-    Only the file's owner may read it, because it holds the content of a store, or a key. Its temporary name is unique,
-    so nobody can pre-create it, and several processes can replace the same file. The file keeps its owner.
+    The new file is readable only by its owner, because it has the content of a store, or a key. If root replaces a
+    file, the new file gets the old file's owner, except in a folder that everybody may write to.
+
+    The temporary name is random. So nobody can create that file in advance, and several processes can replace the same
+    `path` at once.
 
     Args:
-        follows: if true, replace the target of a link, and write to a pipe or a device. If false, replace the link,
-            pipe or device itself.
+        follows: if true and `path` is a symbolic link, replace the link's target. If true and `path` is a pipe or a
+            device, write to it directly. If false, replace the link, pipe or device itself.
     """
     old = None
     if str(path).lower() != os.devnull:
@@ -90,9 +93,10 @@ def _is_planted(path: Path) -> bool:
 
 
 def _may_give_away(folder: Path) -> bool:
-    """Return whether this process runs as root, and may trust the owners of the files in the folder.
+    """Return whether this process may give a new file in this folder the owner of the file that it replaces.
 
-    In a folder that all may write to, such as /tmp, anyone can plant a file.
+    Only root can do that. It is also unsafe in a folder that everybody may write to, such as /tmp: any user could
+    create the old file there, and so become the owner of the new file.
     """
     return user_id() == 0 and not folder.stat().st_mode & stat.S_IWOTH
 

@@ -12,13 +12,16 @@ from orbit_lite._compat.relocated import old_places, places_of
 def offer(path: str, homes: Mapping[str, str] | None = None) -> None:
     """Let a module export names that it imports only on first use, and add them to its `__all__`.
 
-    Call this at the module's end. The module also gets its names of earlier releases. A package imports a submodule
-    that is used as its attribute, even one that has moved.
+    Call this at the module's end. It installs a module-level `__getattr__`, which also resolves two more kinds of
+    names:
+
+    - Names that the module had in earlier releases, and that have since moved elsewhere.
+    - For a package, its submodules, even those that have moved. So `package.submodule` works without its own import.
 
     Args:
         path: the module's `__name__`.
-        homes: for each module to import from, the names that it has, separated by spaces. Type checkers need the same
-            imports under `if TYPE_CHECKING:`.
+        homes: maps a module's path to the names to import from it, as one string such as "Foo Bar". Type checkers need
+            the same imports under `if TYPE_CHECKING:`.
     """
     namespace = vars(sys.modules[path])
     places = places_of(homes or {}) | old_places(path)

@@ -61,12 +61,14 @@ class Rebalancer:
     async def rebalance(
         self, rate: float, include: Collection[str] = (), *, settling: float = 0.0
     ) -> AsyncGenerator[Progress, None]:
-        """Move the actors that belong on other nodes. Yield the plan first, and then the progress. Raises LeaseExpired.
+        """Move this node's actors that belong on other nodes. Raises LeaseExpired.
+
+        The first `Progress` that is yielded says how many actors are to move. Later ones also say how many have moved.
 
         Args:
-            rate: how many actors move each second. 0 only makes the plan.
-            include: actor types that move although they are not movable.
-            settling: the seconds for which an actor's new node must have been active.
+            rate: how many actors move each second. With 0, the actors are only counted, and none moves.
+            include: further actor types to move. Without this, only types that are `movable` move; see `@actor`.
+            settling: an actor moves only to a node that has been active for at least this many seconds.
         """
         self._check_lease()
         leaving, progress = await self._plan(include, settling)

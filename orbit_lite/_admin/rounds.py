@@ -104,11 +104,11 @@ async def ask_signer(
 async def rebalance_all(
     hosts: Mapping[str, Remote], rate: int, include: Sequence[str], tell: Callable[[str], None]
 ) -> tuple[dict[str, Progress], dict[str, str]]:
-    """Rebalance the actors of all `hosts`.
+    """Ask each node in `hosts` to move away its actors that belong on other nodes.
 
     Args:
-        rate: how many actors each node moves in a second. 0 only plans.
-        include: actor types that move although they are not movable.
+        rate: how many actors each node moves in a second. With 0, the actors are only counted, and none moves.
+        include: further actor types to move. Without this, only types that are `movable` move; see `@actor`.
         tell: is called with a line of progress.
 
     Returns:
@@ -140,8 +140,11 @@ async def rebalance_all(
 async def keep_majority(node: Remote, *, removed: NodeId | None = None) -> None:
     """Raise ChangeRefused if the cluster would lose its majority without the voter that is about to leave.
 
-    That voter is `removed`, or `node` itself if `removed` is None. The leader makes the same check for a removal.
-    Checking before the request also protects the nodes of earlier releases, and takes drained voters into account.
+    That voter is `removed`, or `node` itself if `removed` is None.
+
+    A leader of this release makes the same check when it is asked to remove a member. This check is still needed for
+    two reasons: nodes of earlier releases do not check, and the leader's check does not take drained voters into
+    account.
     """
     try:
         report = await ask(node, lambda its: its.raft.status())
@@ -183,7 +186,10 @@ async def _state(node_id: NodeId, voter: Remote) -> str | None:
 
 
 async def _reached_by(node: Remote) -> set[str]:
-    """Return the ids of the members that `node` can reach. This machine may reach only `node`, as through a tunnel."""
+    """Ask `node` to call the other members, and return the ids of those that answer it.
+
+    This helps when the command's own machine can reach no member but `node`, for example through a tunnel.
+    """
     try:
         contacts = (await ask(node, lambda its: its.diagnosis.examine())).contacts
     except OrbitError:

@@ -108,13 +108,15 @@ def is_archive(folder: Path) -> bool:
 
 
 class Archive:
-    """Reads the folder of a continuous backup, also while the backup writes to it. All methods raise OSError.
+    """Reads the folder of a continuous backup, even while the backup writes to it. All methods may raise OSError.
 
     Attributes:
-        cluster: The cluster's id and the id of its founding.
+        cluster: Identifies the backed-up cluster, as `cluster id/founding id`. The second id distinguishes clusters
+            that were created separately under the same cluster id.
         members: The URLs of the cluster's members.
-        damage: A sentence for each flaw that reading has met so far, as the keys of a dict.
-        doubts: Likewise, a sentence for each finding that may or may not be a flaw.
+        damage: A message for each damaged or missing file that has been found so far. The messages are the dict's keys.
+        doubts: Messages in the same form, for files that may be damaged. For example, a file that ends in the middle of
+            a write may have been truncated, or the backup may just have been killed.
     """
 
     def __init__(self, folder: Path) -> None:
@@ -209,10 +211,15 @@ class Archive:
     def ranges(
         self, bases: Sequence[Base], *, with_entries: bool, read: Callable[[int], object] = int
     ) -> list[tuple[int, int]]:
-        """Return the (first, last) Unix milliseconds of each span of time that can be restored from these bases.
+        """Return the periods to which a cluster can be restored, each as its (first, last) Unix milliseconds.
+
+        A period begins with a full backup, and lasts as long as the archive has the following log entries without a
+        gap.
 
         Args:
-            with_entries: Whether to check the entries' checksums too, and not only the headers.
+            bases: The full backups from which a restore may start.
+            with_entries: Whether to verify the checksums of the log entries too, and not only those of the batch
+                headers.
             read: Called with the number of bytes of entries that were read so far.
         """
         size = 0
@@ -230,14 +237,16 @@ class Archive:
         return found
 
     def entries(self, base: Base, until_ms: int | None, reached: Callable[[int], object]) -> Iterator[LogEntry]:
-        """Yield the log entries that follow a base, up to a moment.
+        """Yield the log entries that were committed after the full backup `base`, up to the time `until_ms`.
 
         Args:
-            until_ms: The moment in Unix milliseconds, or None for all entries.
-            reached: Called with each further time up to which the yielded entries are complete.
+            until_ms: The time in Unix milliseconds, or None for all entries.
+            reached: Reports progress. It is called with a time as soon as all entries before that time have been
+                yielded.
 
         Raises:
-            NotKept: The entries do not reach the moment. Some entries may have been yielded before.
+            NotKept: The archive has a gap or damage before `until_ms`, or ends before it. Some entries may have been
+                yielded already.
         """
         self.damage.clear()
         last, complete_ms = base.through, 0
@@ -306,13 +315,14 @@ class ArchiveWriter(Archive):
         _save(folder, cluster, [], "", {})
 
     def save(self, *, without: Collection[Path] = ()) -> None:
-        """Write the manifest, with the `members` and the largest size that each file has had.
+        """Write the manifest, which lists the cluster's `members` and the largest size that each file has had.
 
-        If a reader keeps the manifest from being replaced, the old manifest stays, as after a crash. Its sizes are
-        lower bounds, so it remains true until files are deleted.
+        The manifest cannot always be replaced while a reader has it open. The old manifest then stays, and no error is
+        raised. That is safe while files only grow, because readers take its sizes as lower bounds.
 
         Args:
-            without: Expired files to leave out. With any, this raises InUse rather than keep the old manifest.
+            without: Expired files that are about to be deleted, and that the manifest must no longer list. If there are
+                any, a manifest that cannot be replaced raises InUse.
         """
         with self._changing:
             for path in [base.path for base in self.bases()] + [path for _, path in self.segments()]:

@@ -134,7 +134,11 @@ class LogFeedService(lite.LogFeedBase):
         self.consensus.core.needed_by_backups = self._needed
 
     def _needed(self) -> Iterator[int]:
-        """Yield the index of the entry that each continuous backup needs next, if the log is still kept for it."""
+        """Yield, for each continuous backup, the index of the next log entry that it needs.
+
+        The log keeps its entries from that index on. A backup is left out if it has not called for too long, if it is
+        too many bytes behind, or if the log no longer has the entry.
+        """
         log = self.consensus.core.log
         for after, heard, _ in self._backups.values():
             is_in_reach = log.base_index <= after <= log.last_index and log.wire_bytes_behind(after) <= _KEPT_BYTES

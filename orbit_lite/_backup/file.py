@@ -127,15 +127,17 @@ def export_snapshot(
     No other thread may use the store meanwhile.
 
     Args:
-        through: The last index to include. The default is the store's commit index, which may be a little behind the
-            node's. Later entries may never have been agreed on: include them only to recover a cluster whose other
-            nodes are lost.
-        machines: The node's state machines. If a large machine is ahead of `through`, the backup ends where it does.
+        through: The index of the last log entry to include. The default is the commit index that the store has saved,
+            which may be a little behind the node's. Later entries may never have been committed: include them only to
+            recover a cluster whose other nodes are lost.
+        machines: The node's state machines. A `LargeStateMachine` keeps its state in its own file, which may already
+            reflect entries after `through`. The backup then includes those entries too.
 
     Raises:
         StoreCorrupt: The store is damaged.
         StoreFailed: The store cannot be read, or the file cannot be written.
-        ConfigurationError: The store is empty, `through` is not in it, or a large machine is missing.
+        ConfigurationError: The store is empty, it lacks the entry `through`, or `machines` lacks a `LargeStateMachine`
+            whose state is needed.
     """
     with as_store_failure(Path(file)), replacing(Path(file)) as out:
         states = states_for_backup(store, store.load().snapshot, machines)
@@ -145,13 +147,15 @@ def export_snapshot(
 def begin_backup(
     store: LogStore, out: IO[bytes], *, through: int | None = None, states: States = MappingProxyType({})
 ) -> Callable[[], BackupReport]:
-    """Write the log's part of a backup to an open file, and return a function that writes the rest.
+    """Write the first half of a backup to an open file, and return a function that writes the second half.
 
-    That function no longer needs the store. The bytes are those of `export_snapshot`, but nothing is made durable. Both
-    functions also raise OSError.
+    The first half has the Raft snapshot and the log entries. The second half has `states` and the final hash, so the
+    returned function no longer needs the store.
+
+    The file gets the same bytes as from `export_snapshot`, but it is not synced to disk. Both halves may raise OSError.
 
     Args:
-        states: The result of `states_for_backup`. The store must have taken no snapshot since.
+        states: The result of `states_for_backup`. The store must have taken no snapshot since that call.
     """
     return begin_writing(store, out, through=through, states=states, machines={})
 
@@ -159,10 +163,13 @@ def begin_backup(
 def begin_writing(
     store: LogStore, out: IO[bytes], *, through: int | None, states: States, machines: StateMachines
 ) -> Callable[[], BackupReport]:
-    """Write the log's part of a backup, and return a function that writes the rest, as `begin_backup` does.
+    """Write a backup's Raft snapshot and log entries, and return a function that writes the rest of the backup.
+
+    This is `begin_backup` with one more argument.
 
     Args:
-        machines: The node's state machines, which know whether their state has moved to a database.
+        machines: The node's state machines. They are asked whether their state has moved to a database, in which case
+            the backup's header records that the backup lacks this state.
     """
     report, entries = plan_backup(store, through=through, states=states, machines=machines)
     digest = new_digest()
@@ -208,9 +215,10 @@ def plan_backup(
 
 
 def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: StateMachines) -> States:
-    """Take snapshots of the large state machines whose entries the log no longer has. This may take long.
+    """Take the snapshots of large state machines that a backup needs. This may take long.
 
-    Any thread may call this.
+    A `LargeStateMachine` keeps its state in its own file. A backup needs a copy of that state only if the log has
+    dropped some of the entries from which the state could be rebuilt. Any thread may call this.
 
     Args:
         snapshot: The store's current snapshot.
@@ -256,14 +264,16 @@ def read_backup(file: str | os.PathLike[str]) -> BackupReport:
 def import_snapshot(
     file: str | os.PathLike[str], directory: str | os.PathLike[str], *, configuration: Configuration
 ) -> BackupReport:
-    """Create a Raft store in a directory from a backup's state and a new membership.
+    """Create a Raft store in a directory, with the data from a backup and the new membership `configuration`.
 
-    Create the store of every node of `configuration` from the same file and the same configuration. Choose a new
-    cluster id, so that the nodes of the old cluster are kept out. Memberships in the backup become entries without
-    effect. A new last entry puts the new membership in force, one term above all in the backup; it counts as committed.
+    Call this for every node of the new cluster, with the same file and the same configuration. Give the configuration a
+    new cluster id, so that the nodes of the old cluster are kept out.
 
-    If the backup has states of large machines, call `restore_machines` before the store's first use. After an error,
-    nothing is created.
+    Log entries in the backup that change the membership are replaced by entries without effect. One entry with the new
+    membership is appended, and counts as committed. Its term is one higher than any term in the backup.
+
+    If the backup has the state of a `LargeStateMachine`, call `restore_machines` before the store's first use. After an
+    error, nothing is created.
 
     Raises:
         StoreCorrupt: The backup is damaged.
@@ -277,9 +287,15 @@ def import_snapshot(
 
 
 def restore_machines(directory: str | os.PathLike[str], machines: StateMachines) -> None:
-    """Give the large machines the states from the backup that the store was made from. Later calls have no effect.
+    """Finish `import_snapshot`: load the backup's state into each `LargeStateMachine` in `machines`.
 
-    Raises StoreCorrupt, StoreFailed; ConfigurationError when a machine is missing. Call it again after an error.
+    `import_snapshot` has left these states in a file in the store's directory. This function deletes that file when it
+    has succeeded, so later calls have no effect. After an error, call it again.
+
+    Raises:
+        StoreCorrupt: The file is damaged.
+        StoreFailed: A file cannot be read or written.
+        ConfigurationError: The backup has the state of a machine that `machines` lacks.
     """
     path = Path(directory) / STATES
     if not path.exists():
@@ -427,10 +443,11 @@ def as_damage(name: object) -> Iterator[None]:
 
 
 class Backup:
-    """An open backup file. Opening it checks every byte, and raises as `read_backup` does.
+    """An open backup file. Opening it checks every byte, and raises the same errors as `read_backup`.
 
     Attributes:
-        source: The open file, positioned at first at the state of the first large machine.
+        source: The open file. After opening, its position is just past the log entries. The states of the state
+            machines that keep their own files (`LargeStateMachine`) begin there.
         entries: The log entries after the snapshot.
         digest: The file's hash.
         keys: The text of the cluster's keys, or an empty string if the file has none.
@@ -483,9 +500,9 @@ class Backup:
             folder: The directory of the new store.
             configuration: The new cluster's membership.
             commands: The new cluster's first entries.
-            takers: By the name of a large machine, the function that installs its state at once. The states of other
-                machines wait for `restore_machines`.
-            store_id: The id for the store, if a taker must know it in advance.
+            takers: Functions that install the state of a `LargeStateMachine` right away, by the machine's name. The
+                state of such a machine without a function is saved in `folder`, until `restore_machines` installs it.
+            store_id: The id to give the new store. Pass it if a function in `takers` must know that id in advance.
         """
         report = self.report
         stored = begun_anew(
@@ -504,7 +521,11 @@ class Backup:
         create_store(folder, stored, self.snapshot(), prepare=copy_states, store_id=store_id)
 
     def _hand_out(self, takers: Mapping[str, Taker]) -> Iterator[bytes]:
-        """Pass each large state machine's state to its function in `takers`, and yield the other states' bytes."""
+        """Read the state of each `LargeStateMachine` from the backup, and either install it or yield it.
+
+        If `takers` has a function under the machine's name, the state is passed to that function. Otherwise its bytes
+        are yielded, encoded as in a backup file.
+        """
         for name, index in self.report.machines.items():
             if name in takers:
                 takers[name](index, self._next_state())
@@ -546,9 +567,9 @@ def _digest_of(source: BinaryIO, size: int, progress: Progress) -> bytes:
 
 
 def _read(path: Path, source: BinaryIO, progress: Progress) -> tuple[BackupReport, list[LogEntry], int]:
-    """Check a backup. Return its description, its entries, and the position of the snapshot's bytes.
+    """Check a backup file. Return its description, its log entries, and the offset at which its snapshot begins.
 
-    Afterwards the file is at the first state of a large machine.
+    Afterwards `source` is positioned just past the log entries, where the states of any `LargeStateMachine` begin.
     """
     with as_damage(path):
         content_bytes = source.seek(0, os.SEEK_END) - DIGEST_BYTES

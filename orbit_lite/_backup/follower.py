@@ -55,13 +55,14 @@ class Follower:
 
     Args:
         node: Any member of the cluster.
-        place: Where the cluster's keys go. If they are wanted, the start and each rotation of the CA need a new base.
-        keep: For how many seconds each moment can be restored.
+        place: Where to save the keys of the cluster's CA. Keys are saved only with a full backup. So if they are
+            wanted, a full backup is taken at the start, and after each rotation of the CA.
+        keep: How many seconds into the past a restore can go.
         tell: Called with each message for the operator, and whether it is a warning.
         meter: Returns a context manager that shows the progress of one full backup.
 
     Raises:
-        IoError: The keys would replace an unrelated file.
+        IoError: The file that is named for the keys exists, and is not from an earlier run of this backup.
     """
 
     folder: Path
@@ -373,12 +374,20 @@ def _is_refusal(error: OrbitError) -> bool:
 
 
 def _has_others(folder: Path) -> bool:
-    """Return whether a folder has foreign files: anything but `lost+found` and the leftovers of a killed start."""
+    """Return whether a folder has files that do not belong to a new backup.
+
+    Three things are ignored: `lost+found`, the backup's lock file, and the unfinished `.new` files that a killed backup
+    may have left.
+    """
     return any(path.name not in ("lock", "lost+found") and path.suffix != ".new" for path in folder.iterdir())
 
 
 def _check_replaceable(keys: Path, folder: Path) -> None:
-    """Raise IoError if the file for the keys exists, unless an earlier run of this backup can have written it."""
+    """Raise IoError if saving the cluster's keys to the file `keys` would overwrite an unrelated file.
+
+    An existing file is accepted only if it looks like a file of keys, and `folder` already has a continuous backup. An
+    earlier run of that backup has then probably written the file.
+    """
     with suppress(OSError, ValueError, TypeError):
         if not keys.exists() or (is_archive(folder) and "chain" in json.loads(keys.read_bytes())):
             return

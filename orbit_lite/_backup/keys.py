@@ -123,13 +123,16 @@ def _authenticate(document: dict[str, object], secret: bytes) -> str:
 
 
 def with_keys(origin: Origin, keys: Keys) -> Origin:
-    """Return a restored cluster's `Origin`, with its trusted CAs adjusted to the supplied keys.
+    """Return `origin` with its list of trusted CAs adjusted to the keys that the operator has supplied for a restore.
 
-    The result has the CAs that both the origin and the keys trust. If the keys come from a later rotation of the CA,
-    the result has the CAs of the keys instead.
+    `origin` lists the CAs that the old cluster is known to have trusted. `keys` has the private key of one CA, and its
+    own list of trusted CAs.
+
+    - If `origin` has the keys' CA, any older CA stays only if the keys trust it too. Newer CAs stay.
+    - If the keys' CA is newer than all CAs in `origin`, the keys' list replaces that of `origin`.
 
     Raises:
-        ConfigurationError: The cluster has stopped trusting the keys, which may have been stolen.
+        ConfigurationError: The cluster has replaced the keys' CA, or never had it. Such keys may have been stolen.
     """
     authority, digests = keys.authority, [fingerprint(root) for root in origin.roots]
     if authority.digest in digests:

@@ -24,7 +24,13 @@ _FORMAT: Final = 1
 
 
 def restored(former_id: str, *, is_paused: bool) -> bytes:
-    """Encode the entry that records a restore. It ends the old cluster's part of the log."""
+    """Encode the log entry which records that this cluster was restored from the cluster `former_id`.
+
+    All earlier entries in the log come from that old cluster.
+
+    Args:
+        is_paused: Whether the new cluster begins with its scheduled calls paused.
+    """
     return json.dumps({"op": "restore", "former_id": former_id, "is_paused": is_paused}).encode()
 
 
@@ -42,7 +48,7 @@ class RestoresMachine:
         self.is_paused = False
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply a log entry, which records a restore or ends the pause."""
+        """Apply a log entry. It either records a restore, or resumes the scheduled calls that a restore has paused."""
         if data == RESUME:
             self.is_paused = False
         else:

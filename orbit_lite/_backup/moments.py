@@ -32,10 +32,12 @@ class Moment:
     warnings: Sequence[str] = ()
 
     def newest(self) -> tuple[Backup | None, list[SecurityRecord]]:
-        """Return the newest intact full backup in the archive, and two records of the cluster's certificates.
+        """Return the archive's newest intact full backup, and what the archive knows of the cluster's certificates.
 
-        The first record is as of that backup, and the second as of the archive's last log entry. For a plain backup
-        file, return None and an empty list.
+        The second value is a list of two `SecurityRecord`s, each with the cluster's CAs and certificates at one time.
+        The first is from the time of that full backup, and the second from the archive's last log entry.
+
+        If this moment comes from a single backup file instead of an archive, return None and an empty list.
         """
         if self.archive is None:
             return None, []

@@ -37,9 +37,9 @@ _CATCH_UP: Final = 3.0
 
 
 def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[lite.BackupChunk, None]:
-    """Yield the bytes of a backup of everything that the node has applied, as fast as the caller takes them.
+    """Stream a backup of a running node, in chunks. It includes every log entry that the node has applied.
 
-    The node writes no copy to its disk.
+    The chunks are produced only as fast as the caller reads them, and the node writes no copy to its disk.
 
     Args:
         machines: The node's state machines.
@@ -48,7 +48,7 @@ def backup(consensus: RaftConsensus, machines: StateMachines) -> AsyncGenerator[
         StoreCorrupt: The store is damaged.
         StoreFailed: The store cannot be read.
         ConfigurationError: The store is empty.
-        TimeoutError: The caller has stalled.
+        TimeoutError: The caller has not read the next chunk for too long.
     """
     return unless_stalled(_chunks(consensus, machines))
 

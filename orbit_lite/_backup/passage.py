@@ -69,10 +69,14 @@ class Passage:
         return self._write(data[:-DIGEST_BYTES])
 
     def check(self, written: Iterator[bytes]) -> tuple[BackupReport, Past]:
-        """Read the whole backup, verify its hash, and return its description and its cluster's history.
+        """Check a backup while it is being written, and verify its hash at the end.
 
         Args:
-            written: Yields the results of `add` for all pieces. Its exceptions propagate.
+            written: An iterator that passes each piece of the backup to `add`, and yields the bytes that `add` returns.
+                This method consumes it, and lets its exceptions propagate.
+
+        Returns:
+            The backup's description, and the certificates and earlier restores of its cluster.
 
         Raises:
             StoreCorrupt: The backup is damaged.
@@ -106,11 +110,13 @@ class Passage:
 def read_pipe(pipe: IO[bytes], spool: Path, divert: Diverter, progress: Progress) -> Backup:
     """Read a backup from a pipe into the file `spool`, check it, and open it.
 
-    It raises as `read_backup` does, and exceptions of `divert` propagate.
+    It raises the same errors as `read_backup`, and exceptions of `divert` propagate.
 
     Args:
-        spool: The file that receives the copy. The states that `divert` has taken are empty there.
-        divert: Is offered each large machine's state, before the backup is known to be undamaged.
+        spool: The file that receives the copy.
+        divert: Called with the state of each `LargeStateMachine` in the backup. It may store that state elsewhere and
+            return True, and `spool` then gets an empty state instead. At the time of this call, the backup has not been
+            verified yet, and may still turn out to be damaged.
         progress: Called with the number of bytes that were read.
     """
     passage = Passage(lambda _: progress("reading", passage.size), spool)

@@ -21,13 +21,13 @@ from orbit_lite.storage._inspection import reading
 
 
 class Past:
-    """A cluster's certificates and earlier restores, replayed from its snapshot and log entries.
+    """A cluster's certificates and earlier restores, as rebuilt from its Raft snapshot and the log entries after it.
 
-    Actors are skipped, so memory does not grow with their number. The constructor raises ParseError for unreadable
-    data.
+    The data of actors is skipped, so memory use does not grow with their number. The constructor raises ParseError for
+    unreadable data.
 
     Args:
-        parts: The bytes of the snapshot.
+        parts: The bytes of the snapshot, in pieces.
         entries: The entries after the snapshot.
     """
 

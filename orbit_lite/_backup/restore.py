@@ -68,11 +68,12 @@ class Beginning:
 
 
 class Destination:
-    """The data directory that a restore fills. As a context manager, it removes what a failed restore has added.
+    """The data directory that a restore fills. As a context manager, it removes the files of a restore that has failed.
 
-    The actors' records go straight to their file, so that the node's first start needs no second copy of them. The Raft
-    store is created last, since the other files count only once it exists. The constructor raises ConfigurationError if
-    there is a store already.
+    The actors' records are written directly to the file that the node will use, so its first start need not copy them.
+    The Raft store is created last, and marks the restore as complete: without it, the other files are only leftovers.
+
+    The constructor raises ConfigurationError if the directory already has a Raft store.
     """
 
     def __init__(self, data_dir: Path) -> None:
@@ -145,11 +146,13 @@ def restore(
 ) -> Beginning:
     """Fill a data directory from a backup, for the first node of a new cluster.
 
-    If the moment is from a continuous backup, the newest keys and revocations of that archive are used. Raises
-    ConfigurationError, IoError, and the errors of `import_snapshot`.
+    A continuous backup may be restored to an earlier time. Even then, the new cluster gets the newest keys and
+    certificate revocations that the backup has.
+
+    Raises ConfigurationError, IoError, and the errors of `import_snapshot`.
 
     Args:
-        others: The other founders of the new cluster.
+        others: The ids of the other nodes that are members of the new cluster from its start.
     """
     backup, (newer, certificates) = moment.backup, moment.newest()
     keys, later = sources.find(backup, newer)
@@ -240,11 +243,12 @@ def _plan(
     later: Sequence[SecurityRecord],
     is_paused: bool,
 ) -> Beginning:
-    """Decide the new cluster's id, membership, first entries and trusted CAs.
+    """Decide the new cluster's id, membership, first log entries and trusted CAs.
 
     Args:
-        suffix: Is appended to the old id if the cluster needs a new id.
-        later: The old cluster's records of certificates at other times.
+        suffix: Is appended to the old cluster's id if the new cluster needs another id.
+        later: The old cluster's CAs and certificates as of other times than `past`, such as from a newer backup. Their
+            revocations and newer CAs are carried over to the new cluster.
     """
     record, former_id = past.certificates, "default" if former is None else former.cluster_id
     may_keep_id = bool(record.newest) and len(founders) == 1
@@ -336,10 +340,10 @@ def _about_state(report: BackupReport, beginning: Beginning) -> Iterator[str]:
 
 
 def _about_certificates(beginning: Beginning, since: str) -> Iterator[str]:
-    """Yield warnings about what the new cluster does not know of the old cluster's certificates.
+    """Yield warnings about the old cluster's keys, revocations and CA rotations that the restored cluster lacks.
 
     Args:
-        since: Describes the point at which its knowledge ends.
+        since: Words for the time after which revocations and rotations are lost, such as "the end of the backup".
     """
     if beginning.has_keys:
         yield (

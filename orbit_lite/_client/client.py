@@ -286,7 +286,8 @@ class OrbitClient(ActorAccess):
         """Make a call, and retry it on other nodes where that is safe.
 
         Args:
-            first: the node to ask first. It is given only for a call that may run twice.
+            first: the node to ask first. Pass it only for an idempotent method: with `first`, the call is also retried
+                after an attempt that may have run.
         """
         if current_scope.get() is not None and (scope := scope_of(self)) is not None:
             if keyed_id:
@@ -424,10 +425,11 @@ class OrbitClient(ActorAccess):
         return await run.begin(await self._coordinators.find(url, timeout), first)
 
     async def coordinator(self, key: Hashable, deadline: float) -> tuple[CoordinatingNode, Callable[[str, str], None]]:
-        """Choose a node to coordinate a transaction: the home of the actor `key`, if it is known. Raises OrbitError.
+        """Choose a node to coordinate a transaction, preferably the node that runs the actor `key`. Raises OrbitError.
 
         Returns:
-            The node, and a function to call with the id and URL of the actor's home if the node names another home.
+            The chosen node, and a function that corrects the client's cache of where actors run. If a reply says that
+                the actor runs on another node, call this function with that node's id and URL.
         """
         found, way = await self._ask_any(self._coordinators.find, deadline, key)
         return found, partial(self._nodes.passed_on, key, way)

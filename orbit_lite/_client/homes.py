@@ -65,10 +65,14 @@ class KnownHomes(Generic[P]):
         self._placement = Placement()
 
     def passed_on(self, key: Hashable, way: Way[P], url: str) -> Endpoint | None:
-        """Record that the node `way` has forwarded a call of the actor `key` to `url`.
+        """Update the cache after the node `way` has forwarded a call of the actor `key` to the node at `url`.
+
+        The actor's cached node is dropped. It is replaced by `url` if the client already knows that node, and `way` is
+        one of the client's configured nodes. Addresses that other nodes name are not trusted.
 
         Returns:
-            The endpoint of `url` if that is a new node which the client may `learn`, else None.
+            The endpoint of `url` if the client does not know that node yet, and may add it with `learn`. Otherwise
+                None.
         """
         self.of_actor.pop(key, None)
         if not way.is_entrance:
@@ -117,16 +121,18 @@ class KnownHomes(Generic[P]):
     def learn(self, url: str, endpoint: Endpoint, peer: P) -> Way[P]:
         """Remember a node that is not in the client's configuration, and return its `Way`.
 
-        The node gets calls only once the caller sets the `away_until` of that `Way` to 0.
+        The node gets no calls at first, so that the caller can verify its address. To let calls go there, the caller
+        then sets `away_until` of the returned `Way` to 0.
         """
         way = self.learned[url] = Way(endpoint, peer, is_entrance=False, away_until=inf)
         return way
 
 
 def _endpoint(url: str, said_by: Endpoint) -> Endpoint | None:
-    """Parse the URL of a home that the node at `said_by` has named. Return None if the client must not go there.
+    """Parse a URL at which, according to the node at `said_by`, an actor runs.
 
-    A remote node cannot redirect the client to the client's own machine, and no node can turn its TLS on or off.
+    Return None if the URL is invalid, or if it would be unsafe for the client to connect to it. That is the case if a
+    remote node points to the client's own machine, or if only one of the URL and `said_by` uses TLS.
     """
     try:
         endpoint = Endpoint.parse(url)

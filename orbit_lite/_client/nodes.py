@@ -72,14 +72,15 @@ _LONGEST: Final = 15.0
 
 
 class Nodes:
-    """The nodes that a client knows in one event loop, and the choice among them for each call.
+    """Keeps the nodes that a client knows in one event loop, and chooses one of them for each call.
 
     Args:
-        entrances: the configured nodes: a group of several, or the URL of a single node, which needs no balancer.
-        peer: returns the client for a node's actors.
-        patience: seconds until calls fail because none of several entrances can be reached.
-        reached: a set that all sessions of a client share. The URL of a single entrance is added to it once there has
-            been a connection.
+        entrances: the nodes in the client's configuration: a group of several, or the URL of a single node, which needs
+            no load balancer.
+        peer: takes a channel to a node, and returns the object that calls actors through that node.
+        patience: if several nodes are configured and none can be reached, calls fail after this many seconds.
+        reached: records whether the client has ever connected to its only configured node: that node's URL is added at
+            the first connection. All event loops of a client share this set.
     """
 
     def __init__(
@@ -125,7 +126,10 @@ class Nodes:
         return self.only
 
     def likely(self, key: Hashable, now: float) -> Way[ShardedPeer] | None:
-        """Guess the home of an actor that has no cached home, and cache it. Return None if no ready node is likely."""
+        """Guess which node runs an actor that is not in the cache yet, and cache that guess.
+
+        Return None if there is no guess, or if the guessed node cannot take calls now.
+        """
         if not isinstance(key, AddressableReference) or key in self._of_actor:
             return None
         way = self.homes.guess(key)
@@ -255,8 +259,9 @@ class Nodes:
     async def _meet(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> None:
         """Verify that a newly learned address leads to the node `node_id`, and then send calls there directly.
 
-        From the client's network, that address may lead to another node, or to none. After some attempts the client
-        forgets the address until it is named again. Meanwhile calls go through the entrances.
+        The client's network may differ from the cluster's, so the address may lead to another node, or to none. Until
+        the check succeeds, calls go through the client's configured nodes. If it fails several times, the client
+        forgets the address. It tries anew when another reply names that address.
         """
         for attempt in range(_MEETINGS):
             if await self._learn_token(home, node_id, entrance) and await self._is_there(home.endpoint, node_id):
@@ -267,9 +272,10 @@ class Nodes:
         self.unlearn(home)
 
     def unlearn(self, way: Way[ShardedPeer]) -> None:
-        """Forget a node that the client has learned of from a reply, until a configured node names it again.
+        """Forget a node whose address the client has learned from a reply, and close the stream to it.
 
-        Otherwise replaced nodes would pile up.
+        Without this, the client would collect the addresses of nodes that were replaced long ago. The node is learned
+        anew if the reply of a configured node names it again.
         """
         for url in [url for url, home in self.homes.learned.items() if home is way]:
             del self.homes.learned[url]
@@ -298,11 +304,11 @@ class Nodes:
 
 
 class _Lookout:
-    """Notices that a node is frozen or cut off, as soon as its cluster has.
+    """Lets a client notice that a node is frozen or cut off, as soon as the rest of the cluster has noticed.
 
-    Silence alone proves nothing: the node may be busy, and to give it up would fail calls that cannot be retried. So
-    when a node leaves calls waiting, and does not answer a probe or says that it has lost its lease, the client asks
-    the other nodes whether it is gone.
+    A silent node may only be busy, and giving it up would fail calls that cannot be retried. So when calls to a node
+    stay unanswered, the client first sends that node a probe. If the node does not answer the probe either, or says
+    that it has lost its lease, the client asks the other nodes. It gives the node up only if they say that it is gone.
     """
 
     def __init__(self, nodes: Nodes) -> None:
@@ -334,7 +340,11 @@ class _Lookout:
             return None
 
     async def _probe(self, way: Way[ShardedPeer]) -> None:
-        """Ask a node for its state until it says that it has its lease, or until a request fails. Record its id."""
+        """Ask a node for its state, and keep asking while it answers that it has lost its lease.
+
+        A failed request also ends the probe. The node's id is recorded, so that the client can later ask other nodes
+        about this node.
+        """
         while (answer := await self._describe(way, _LONGEST)) is not None:
             self._ids.pop(way.peer, None)
             if answer.has_leases:

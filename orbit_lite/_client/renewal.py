@@ -85,7 +85,11 @@ class FileRenewal:
             self._credentials.refresh()
 
     async def _renew(self, pool: ConnectionPool, file: ClusterFile, *, is_due: bool) -> ClusterFile | None:
-        """Ask the cluster for a new cluster file. Return None if none is due, and the cluster's CAs are unchanged."""
+        """Get a new cluster file from the cluster if the client needs one; otherwise return None.
+
+        The client needs one if its certificate is due for renewal (`is_due`), or if the cluster's CAs differ from those
+        in `file`.
+        """
         problem = "no node can sign certificates"
         for url in file.endpoints:
             client = EnrolmentClient(pool.channel(url, retry=False))

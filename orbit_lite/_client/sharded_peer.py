@@ -65,9 +65,12 @@ class ShardedPeer(ActorPeer):
         return shard if shard.port.is_usable() else self
 
     def crossed(self, home: str) -> bool:
-        """Return whether a call was forwarded within the node: its reply names a shard other than 0 as the `home`.
+        """Return whether a call was forwarded from the node's main port to another shard of that node.
 
-        In that case, also start learning the ports of the node's shards.
+        In that case, also start asking the node for its shards' ports, so that later calls can go there directly.
+
+        Args:
+            home: the id of the node or shard that runs the actor, from the call's reply. The main port is shard 0.
         """
         try:
             if not split_shard(NodeId.parse(home))[1]:

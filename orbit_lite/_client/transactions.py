@@ -100,7 +100,10 @@ class Coordinators:
         return len(self._found)
 
     async def find(self, url: str, timeout: float) -> CoordinatingNode:
-        """Return the coordinator at this URL, and open an Attend call to it if none is open.
+        """Return the handle of the node at this URL, so that the node can coordinate a transaction of this client.
+
+        The client keeps one gRPC call, `Attend`, open to each such node, to show that it is alive. This opens that call
+        if necessary.
 
         Raises OrbitError. No transaction has begun then, so the caller may try another node.
         """
@@ -159,13 +162,14 @@ async def _fail(error: OrbitError, _: float) -> None:
 
 @dataclass(eq=False, repr=False)
 class ClientRun:
-    """The client's side of one attempt of a transaction, which a node coordinates. Implements `Run`.
+    """The client's side of one attempt at a transaction, which a node coordinates. Implements `Run`.
 
     Attributes:
         owner: the client.
         choose: chooses the coordinating node; see `OrbitClient.coordinator`.
         settle: asks any node how a transaction ended.
-        id: the transaction's id. If the user has chosen it, `begin` must be called first.
+        id: the transaction's id. If the user has chosen the id, call `begin` before any actor is called. It finds out
+            whether a transaction with this id has already committed.
         since: when the transaction's first attempt began, in Unix milliseconds. None until a node is chosen.
         deadline: the monotonic time at which the attempt must end.
     """
@@ -187,13 +191,15 @@ class ClientRun:
     _beginning: asyncio.Lock | None = field(default_factory=asyncio.Lock)  # None: the attempt has begun
 
     async def begin(self, node: CoordinatingNode, first: int | None = None) -> Outcome:
-        """Begin the attempt at a node, before its first call.
+        """Ask a node to begin this attempt at the transaction. Call this before the attempt calls any actor.
 
         Args:
-            first: the `begun` of the transaction's first attempt, if this is a later one; see `Records.begin`.
+            first: for a retry, the log index that the transaction's first attempt has stored in its attribute `begun`.
+                None for a first attempt. See `Records.begin`.
 
         Returns:
-            The transaction's outcome so far. If it has committed already, no attempt has begun.
+            The transaction's outcome so far. If that says that a transaction with this id has already committed, the
+                node has not begun a new attempt.
 
         Raises:
             OrbitError: the attempt has not begun, and the caller may ask another node.
@@ -221,7 +227,8 @@ class ClientRun:
     ) -> Json:
         """Call an actor's method within the transaction, and return its result.
 
-        The first call begins the attempt at the actor's home. Concurrent calls wait for the first.
+        If the attempt has not begun yet, this call begins it. The node that runs this actor then becomes the
+        coordinator, if the client knows that node. Other calls that are made meanwhile wait until this call has ended.
         """
         call = write_call(reference, method, render_arguments(args))
         if (beginning := self._beginning) is not None:

@@ -65,7 +65,11 @@ class _Both:
 
     @property
     def __signature__(self) -> Signature:
-        """The merged signature of the function and its adapter. A parameter is required only if both require it."""
+        """One signature that has both the function's current parameters and its deprecated ones.
+
+        The deprecated parameters are those of the adapter, the function that handles old calls. A parameter is required
+        only if both functions require it.
+        """
         signature = inspect.signature(self.__wrapped__)
         new = dict(signature.parameters)
         old = {p.name: p for p in list(inspect.signature(_load(self._adapter)).parameters.values())[1:]}
@@ -123,7 +127,10 @@ def _is_old_transport(arguments: Sequence[Any], named: Mapping[str, Any]) -> boo
 
 
 def _may_give_values(arguments: Sequence[Any], named: Mapping[str, Any]) -> bool:
-    """Return whether a call passes a user's own handler or relay, which may return values instead of JSON text."""
+    """Return whether the arguments of `OrbitConnectionService(...)` include a user's own `handler` or `relay`.
+
+    Such an object may follow the deprecated interface, which returns Python values instead of JSON text.
+    """
     handler, relay = _argument(arguments, named, 2, "handler"), named.get("relay")
     is_own = hasattr(handler, "run_at_once") and (relay is None or hasattr(relay, "pass_on"))
     return not is_own or hasattr(handler, "_gives_values") or hasattr(relay, "_gives_values")

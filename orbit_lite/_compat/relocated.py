@@ -288,10 +288,11 @@ PICKLED = {
 
 
 def places_of(homes: Mapping[str, str]) -> dict[str, tuple[str, str]]:
-    """Return, for each name in a table of names, the module that defines it and its name in that module.
+    """Parse a table of exported names. Return, for each name, the module that defines it and its name there.
 
     Args:
-        homes: the names of each module, with spaces between them. `Old=New` offers the module's `New` as `Old`.
+        homes: maps a module's path to the names to take from it, as one string such as "Foo Bar". An item `Old=New`
+            exports the module's `New` under the name `Old`.
     """
     words = ((home, word.split("=")) for home, names in homes.items() for word in names.split())
     return {names[0]: (home, names[-1]) for home, names in words}

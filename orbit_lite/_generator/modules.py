@@ -75,7 +75,10 @@ def _module(scope: Scope) -> str:
 
 
 def _aliases(scope: Scope) -> str:
-    """Return source lines that re-export classes of orbit_proto, under the names that the generator would give them."""
+    """Return the assignments by which a generated module re-exports classes that orbit_proto already has.
+
+    These classes are not generated again. Each is assigned to the name that its generated class would have had.
+    """
     package = scope.package
     home = scope.module(f"{library.PACKAGE}.{package.name}")
     lines = []

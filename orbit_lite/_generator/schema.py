@@ -82,14 +82,18 @@ class Package:
 
 
 class Schema:
-    """The packages to generate from serialized FileDescriptorProtos. Raises DecodeError and DescriptorError.
+    """Decides which Python packages and classes to generate from serialized FileDescriptorProtos.
+
+    Messages that the library has already compiled are normally taken from its package orbit_proto. The constructor
+    raises DecodeError and DescriptorError.
 
     Args:
         files: the serialized descriptors.
         sources: the names of the files to generate, together with all that they import. If empty, all files.
-        nullable: whether an unset field with presence reads as None. If `sources` also names a file of the library, or
-            a copy of such a file, this implies `standalone`.
-        standalone: whether to take no class from orbit_proto. This is how orbit_proto itself is generated.
+        nullable: whether an unset field with presence reads as None. The classes in orbit_proto do not behave so.
+            Therefore this turns `standalone` on if `sources` names one of the library's .proto files, or a copy of one.
+        standalone: whether to generate all classes, and take none from orbit_proto. This is how orbit_proto itself is
+            generated.
     """
 
     def __init__(
@@ -135,9 +139,10 @@ class Schema:
         return file.name, file
 
     def _files_of_library(self, needed: Sequence[str]) -> set[str]:
-        """Return the needed files whose classes can be taken from orbit_proto.
+        """Return those of the `needed` .proto files whose classes orbit_proto already has, and need not be generated.
 
-        A file that uses a type generated here is left out, because the library's class cannot hold that type.
+        A file is left out if it uses a type from another file that must be generated. The class in orbit_proto would
+        refer to orbit_proto's own class for that type, not to the generated class.
         """
         found = {name for name in needed if library.covers(self.pool, self._files[name])}
         while altered := {name for name in found if not found.issuperset(self._files_used_by(name))}:

@@ -153,9 +153,10 @@ class JobDefinition:
 
 
 class _Call:
-    """A job's function with its arguments, which is passed to the step as one opaque argument.
+    """A job's function together with its arguments. The job's workflow passes it to its one step as a single argument.
 
-    The workflow engine does not look into it, so the step keeps its identity when the job's parameters change.
+    On a replay, the workflow engine compares a step's arguments with those of the saved step, but it does not look
+    inside this object. So the saved step still matches after a deploy has changed the job's parameters.
     """
 
     def __init__(self, function: Callable[..., Any], args: Sequence[Any], keywords: Mapping[str, Any]) -> None:

@@ -19,13 +19,16 @@ FEEDER: Final = "__orbit_feeder__"
 class FedNode(NamedTuple):
     """The parts of a node that a feeder may use, from the node's event loop.
 
+    A *feeder* starts workflow runs for work that waits outside the cluster, such as the rows of Django's outbox.
+
     Attributes:
         caller: calls actors, and so starts runs.
-        takes_work: returns False while the node is cut off, or must start no run by itself.
+        takes_work: returns False while the feeder must start no runs: while the node is cut off from its cluster, is
+            behind the Raft log, or a restore has paused all runs.
         has_host: returns whether a running member hosts an actor type. If none does, starting a run may wait long
             for a host to restart.
         members: returns the nodes of the cluster, running or not.
-        threads: the node's `blocking_threads`.
+        threads: the node's setting `blocking_threads`, the number of threads for blocking code.
     """
 
     caller: ActorCaller
@@ -46,7 +49,10 @@ _PATIENCE: Final = 1.0
 
 
 class Feeders:
-    """Starts and stops the feeders of a node's actor classes, which launch runs for work from outside the cluster."""
+    """Starts and stops the feeders that a node's actor classes declare.
+
+    A *feeder* starts workflow runs for work that waits outside the cluster, such as the rows of Django's outbox.
+    """
 
     def __init__(self, registry: ActorRegistry, node: FedNode) -> None:
         self._catalog = registry._catalog
@@ -55,9 +61,10 @@ class Feeders:
 
     @property
     def part(self) -> Part:
-        """The component of the node that starts and stops the feeders, which launch runs for outside work.
+        """The node component that starts and stops the feeders, the background tasks that start runs for outside work.
 
-        Put it after the components that run actors. Components stop in reverse order, so the feeders stop first.
+        In the node's list of components, put it after those that run actors. Components stop in reverse order, so the
+        feeders then stop while actors can still be called.
         """
         return Part("feeders", start=self._start, drain=self._stop, close=self._stop)
 

@@ -190,9 +190,10 @@ def _is_first_attempt() -> bool:
 
 
 async def call_in_worker(function: Callable[[], Any]) -> Any:
-    """Call a function in a worker process, and return its result. The calling step must have had no effect so far.
+    """From a workflow step, call a function in a worker process, and return its result.
 
-    Raises NotBegun if the node drains before a worker is free. The workflow step must not catch that error.
+    Raises NotBegun if the node drains before a worker is free. The step is then run again from its start, as if it had
+    never begun. So the step must have had no effect before this call, and it must not catch that error.
     """
     in_worker = in_subprocess(function)
     cast(StepJobs, current_step.get()).function = in_worker

@@ -40,9 +40,10 @@ class _Baton:
 
 
 def lend(loop: asyncio.AbstractEventLoop) -> None:
-    """Let other threads act for the running loop while it sleeps, through `in_place_of`.
+    """Allow other threads to use this event loop's connections while the loop sleeps in `select`; see `in_place_of`.
 
-    This has no effect unless the loop has a standard selector. The loop must run until the process ends.
+    This has no effect unless the loop uses a selector from the standard library. It cannot be undone, so use it only
+    for a loop that runs until the process ends.
     """
     selector = selector_of(loop)
     is_usual = selector is not None and type(selector).__module__ == selectors.__name__  # gevent's needs its hub
@@ -73,7 +74,8 @@ def in_place_of(loop: asyncio.AbstractEventLoop, send: Callable[[bytes], bool], 
 def is_borrowing(loop: asyncio.AbstractEventLoop) -> bool:
     """Return whether this thread is inside `in_place_of`, where it uses the objects of the sleeping event loop.
 
-    A finalizer may run there.
+    The loop cannot run during that time, so this thread must not wait for it. A finalizer needs to check this, because
+    the garbage collector may run it in the middle of `in_place_of`.
     """
     baton = _batons.get(loop)
     return baton is not None and baton.borrower == threading.get_ident()

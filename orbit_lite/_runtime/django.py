@@ -37,9 +37,10 @@ def _connection_handler() -> Any:
 
 
 def _for_each_connection(action: Callable[[Any], None]) -> None:
-    """Empty the query logs of this thread's connections, and apply an action to each connection.
+    """Empty the query log of each of this thread's database connections, and call `action` with the connection.
 
-    It never raises, since the step may have had its effect.
+    Connections inside an atomic block are skipped. Errors are logged instead of raised. This may run after a workflow
+    step has done its work, and must not make that step fail.
     """
     handler = _connection_handler()
     if handler is None:
@@ -77,8 +78,9 @@ def _close_broken_connections() -> None:
 class AsyncStep:
     """A context manager that closes Django's broken database connections before and after an async workflow step.
 
-    The checks run on the thread that `sync_to_async` shares. That thread takes its jobs in order, so the step need not
-    wait for a check. Thus a slow query delays no step that does not use the ORM.
+    The checks run on the one thread on which `sync_to_async` runs all ORM calls of the process. The step does not wait
+    for a check: that thread works in order, so the check ends before the step's first query anyway. If the step waited,
+    another step's slow query would delay it even if it never used the ORM.
     """
 
     async def __aenter__(self) -> None:

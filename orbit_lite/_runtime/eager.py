@@ -26,7 +26,11 @@ _ASYNCIO_GLOBALS = vars(asyncio.tasks)
 
 
 def may_start_now(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether a task may start eagerly now: that must neither bypass a hook for tasks nor interrupt a task."""
+    """Return whether a new task may take its first step right now, instead of in the event loop's next iteration.
+
+    It may not while another task is running, or on a loop that may be re-entered. Nor may it if the program customizes
+    how tasks are created, as with a task factory, because the eager start would bypass that code.
+    """
     if may_nest(loop):
         return False
     if AVOIDS_FINALIZERS and _is_patched(asyncio.Task.__init__):

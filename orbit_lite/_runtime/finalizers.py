@@ -38,7 +38,10 @@ class _Blank:
 
 
 def without_finalizer(cls: type[_T]) -> _T:
-    """Like `object.__new__` for a class without slots, but PyPy never calls the object's `__del__`."""
+    """Create an uninitialized instance of `cls`, as `object.__new__` does, whose `__del__` PyPy will never call.
+
+    The class must not use `__slots__`.
+    """
     blank: Any = _Blank()  # PyPy looks for `__del__` only when it allocates an object
     blank.__class__ = cls
     return cast(_T, blank)
@@ -60,9 +63,10 @@ def collect_while_stuck(first_waiter: Callable[[], object]) -> None:
 
 
 class _Watch:
-    """Polls one queue of calls until it is empty, and collects garbage when its head has not changed.
+    """Polls a queue of calls that wait for a stream, and runs the garbage collector if the queue makes no progress.
 
-    Only its timer keeps it alive.
+    The queue makes no progress if the same call is still first at the next poll. The polling ends when the queue is
+    empty. Only the event loop's timer holds a strong reference to this object.
     """
 
     rests_until = 0.0  # for all queues of the process

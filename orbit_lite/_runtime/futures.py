@@ -20,10 +20,14 @@ def settle(waiting: Iterable[asyncio.Future[Any]], outcome: object) -> None:
 
 
 class Batched(asyncio.Future[None]):
-    """A future that completes together with others, so that one loop callback (`tell`) can run all their listeners.
+    """A future that is completed together with many others, and whose callbacks are run together with theirs.
+
+    An ordinary future schedules each of its callbacks on the event loop separately. For these futures, a single call of
+    `tell` runs the callbacks of the whole batch.
 
     Attributes:
-        listeners: the future's callbacks. Its creator sets the list; it is None once `tell` has begun to call them.
+        listeners: the callbacks that `tell` runs. The code that creates the future must set this list. It is None once
+            `tell` has begun to call them.
     """
 
     if AVOIDS_FINALIZERS:  # `settle` leaves a finalizer nothing to report
@@ -46,7 +50,10 @@ def when_done(future: asyncio.Future[None], listener: Callable[[asyncio.Future[N
 
 
 def tell(futures: Iterator[Batched]) -> None:
-    """Call the listeners of futures that are done, in order. Call this only where no task runs."""
+    """Run the callbacks in `listeners` of each of these completed futures, in order.
+
+    Call this from a plain callback of the event loop, never from inside a task.
+    """
     for future in futures:
         listeners, future.listeners = iter(future.listeners or ()), None
         try:

@@ -82,7 +82,11 @@ def _swap(loop: Any, task: Any, hooks: tuple[Any, Any]) -> tuple[Any, ...]:
 
 
 def _cooperative_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop that lets other greenlets run while it waits, whatever the policy is and gevent has patched."""
+    """Return a new event loop that lets other greenlets run while it waits for I/O.
+
+    It uses gevent's selector directly. So it depends neither on asyncio's event loop policy, nor on which modules
+    gevent has monkey-patched.
+    """
     from gevent.selectors import GeventSelector  # noqa: PLC0415
 
     pid = os.getpid()

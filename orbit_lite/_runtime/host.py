@@ -50,7 +50,8 @@ def need_ssl(what: str = "TLS") -> None:
 def need_threads(what: str, count: int = 1) -> None:
     """Raise ConfigurationError unless `count` threads can start now. `what` names the feature that needs them.
 
-    Call this before using asyncio's executor: once that exists, `asyncio.run` needs a thread to end.
+    Call this before the first use of asyncio's default executor. Once that executor exists, `asyncio.run` starts a
+    thread to shut it down, which would fail too on a host without threads.
     """
     done, threads = threading.Event(), list[threading.Thread]()
     try:

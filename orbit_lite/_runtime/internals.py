@@ -100,11 +100,18 @@ class ManualLoop(asyncio.SelectorEventLoop):
         self.ready: deque[asyncio.Handle] = self._ready  # type: ignore[attr-defined]
 
     def run_callbacks(self) -> None:
-        """Do the work of `run_forever`, which has made this loop the running one."""
+        """Run the loop's callbacks. A subclass must implement this.
+
+        `run_forever` calls it after it has made this loop the thread's running loop.
+        """
         raise NotImplementedError
 
     def run_forever(self: Any) -> None:
-        """Call `run_callbacks`. Another loop may be running in this thread."""
+        """Make this loop the thread's running loop, and call `run_callbacks`.
+
+        Unlike asyncio's own loops, this works while another loop is running in the same thread. That loop becomes the
+        running loop again afterwards.
+        """
         outer, hooks = running_loop(), sys.get_asyncgen_hooks()
         self._thread_id = threading.get_ident()
         sys.set_asyncgen_hooks(self._asyncgen_firstiter_hook, self._asyncgen_finalizer_hook)
@@ -205,7 +212,11 @@ def has_unseen_exception(task: asyncio.Task[Any]) -> bool:
 
 @cache
 def convert_wait_sets(cls: type[CustomLoop]) -> None:
-    """Have `asyncio.wait` pass its sets through `convert_set` on loops of this class. Other loops are not affected."""
+    """Patch `asyncio.wait` so that a loop of the class `cls` can replace the sets that it returns.
+
+    On such a loop, the sets of done and of pending futures each pass through the loop's `convert_set`. Other loops are
+    not affected.
+    """
     usual = vars(asyncio.tasks)["_wait"]
 
     async def converted(loop: CustomLoop, waiting: Any) -> Any:

@@ -95,9 +95,10 @@ def _when_tasks_are_cancelled(
 
 
 def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook | None:
-    """Return the `_Hook` that wraps a loop's `close`, and install it at the first call.
+    """Return the `_Hook` that replaces a loop's `close` method. The first call for a loop installs the hook.
 
-    Return None for an unknown loop with its own `run_forever`, because the hook could not run that loop to clean up.
+    The hook has to run the loop once more in order to clean up. That may not work for a loop of an unknown class that
+    overrides `run_forever`, so return None for such a loop.
     """
     hook = loop.close
     if isinstance(hook, _Hook) and hook in _hooks:
@@ -154,10 +155,13 @@ in_forked_child(_hooks.clear)
 
 
 def when_left_to_parent(loop: asyncio.AbstractEventLoop, owner: _Owner, leave: Callable[[_Owner], None]) -> None:
-    """Call `leave(owner)` in each forked child that will not run the loop.
+    """After a fork, call `leave(owner)` in the child process if that child will never run `loop`.
 
-    A child cannot run a loop that was running, and a child of multiprocessing never returns to it. But after a plain
-    `os.fork` while the loop is not running, the child may be the process that goes on, as a daemon does.
+    That is certain in two cases: the loop was running at the time of the fork, or the child was started by
+    multiprocessing.
+
+    After a plain `os.fork` while the loop is not running, `leave` is not called. Such a child may go on to run the
+    loop, as when a program turns itself into a daemon.
     """
 
     def in_child(owner: _Owner) -> None:

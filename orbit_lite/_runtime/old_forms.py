@@ -97,11 +97,12 @@ def _rest(
     waits_for: asyncio.Future[Any] | None,
     thrown: BaseException | None,
 ) -> Generator[Any, Any, None]:
-    """Drive a coroutine that has taken its first step to its end, as a task does.
+    """Run the remainder of a coroutine whose first step has already run, as a task would.
 
     Args:
-        waits_for: the future that the first step has yielded.
-        thrown: the cancellation, if the task was cancelled before it took the coroutine over.
+        waits_for: the future that the coroutine is waiting for after its first step.
+        thrown: the CancelledError to deliver to the coroutine, if the task was cancelled between that first step and
+            this call. Otherwise None.
     """
     if thrown is not None and waits_for is not None and waits_for.cancel():
         thrown = None  # the future raises it

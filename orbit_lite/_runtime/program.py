@@ -67,8 +67,11 @@ def file_stamp(file: str) -> tuple[int, int] | None:
 def program_digest(cls: type) -> str:
     """Return a digest of the application that defines an actor class, as eight hex digits. It changes with a deploy.
 
-    It covers the names and contents of the application's modules that are loaded at the first call for that class. The
-    class's own package counts also if it is installed. Folders, times and line ends do not count.
+    The digest is computed at the first call for that class, from the names and contents of the modules that are loaded
+    then. Only the application's own modules count, not the standard library or installed packages. The package that
+    defines the class always counts, even if it is installed.
+
+    The location of the files, their modification times and their line endings do not affect the digest.
     """
     digests = _program_digests.setdefault(getattr(cls, LOADED_WITH, cls), {})
     own_package = cls.__module__.partition(".")[0]
@@ -85,7 +88,10 @@ def program_digest(cls: type) -> str:
 
 
 def next_program(digest: str) -> str:
-    """Return a new program digest derived from this digest, to simulate a deploy that changes no file, as in a test."""
+    """Derive a different digest from a result of `program_digest`.
+
+    Workflow runs detect a deploy by a change of that digest. So a test can simulate a deploy without changing any file.
+    """
     return _digest(digest.encode())
 
 

@@ -58,10 +58,10 @@ class Wakeup(FutureLike):
         self._cancelled: asyncio.CancelledError | None = None
 
     def fire(self, _: object = None) -> None:
-        """Resume the waiting task now. Call this only where no task runs.
+        """Resume the waiting task at once, within this call. Never call this from inside a task.
 
-        On a loop that may be re-entered (`may_nest`), the task resumes in the loop's next turn instead. Do nothing if
-        the wait has already ended.
+        If code may re-enter the event loop, as with nest_asyncio (see `may_nest`), the task resumes in the loop's next
+        iteration instead. Do nothing if the wait has already ended.
         """
         if may_nest(self.loop):
             self.fire_soon()

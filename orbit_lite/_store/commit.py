@@ -34,16 +34,16 @@ _ACTOR: Final = attrgetter("actor")
 
 
 class Commit:
-    """A set of changes that take effect together, while it waits in the journal for a log entry.
+    """A set of changes that take effect together, and that waits to be sent in a log entry.
 
     Attributes:
-        actors: The text forms of the changed actors.
-        waiting: The futures that complete when the commit is decided.
-        moments: The positions in their traces of the calls that made the changes.
+        actors: The changed actors, as `actor_to_text` writes them.
+        waiting: The futures that complete when the commit has succeeded or failed.
+        moments: For tracing: where in its trace each call was that has made one of the changes.
         data: The bytes that `encode` has returned.
         parts: How many parts have been sent, if the commit is larger than an entry.
-        version: The oldest version of entries that can express the commit.
-        index: The index of the entry that has decided on the commit.
+        version: The oldest version of the log's entry format that can encode this commit.
+        index: The index of the log entry in which the commit was accepted or refused.
     """
 
     #: Set once changes are merged: an upper bound of their bytes without the state; their rows; their answers.
@@ -124,10 +124,12 @@ class Commit:
         return True
 
     def _may_share_fate(self, later: Commit) -> bool:
-        """Return whether two changes may be merged without the risk that the later change makes both fail.
+        """Return whether an actor's later change can be merged into this commit without putting this commit at risk.
 
-        Neither change may merely add index keys. And the later change must not add any reason for which the store could
-        refuse the commit.
+        Merged changes succeed or fail together, so the later change must add no reason for the store to refuse them. It
+        must not need a newer entry format, and it must have the same keys in unique indexes.
+
+        A change that only adds index keys, and leaves the actor's version as it is, is never merged.
         """
         earlier, change = self.changes[0], later.changes[0]
         return (
@@ -156,11 +158,12 @@ class Commit:
     def encode(self, room: int, is_packed: bool) -> bytes:
         """Return the commit's bytes for a log entry. No further change can be merged into it afterwards.
 
-        If the commit is larger than `room` bytes, its long answers are replaced by placeholders.
+        A commit also saves the results of its calls, so that a repeated call can get the same result. If the commit is
+        larger than `room` bytes, long results are replaced by placeholders.
 
         Raises:
-            SerializationError: The changes cannot be encoded, a single state is larger than `room`, or rows are past
-                their limits.
+            SerializationError: The changes cannot be encoded, the state in a commit of one actor is larger than `room`,
+                or the changed rows exceed their size limits.
         """
         if not self.data or (not self.parts and self.data.startswith(PACKED) != is_packed):
             if self.version >= 3 and not self._size:  # merged changes are checked already
@@ -173,7 +176,11 @@ class Commit:
         return self.data
 
     def _shorten(self, room: int) -> bool:
-        """Replace the long results of calls in this commit by placeholders. Return whether it has any results."""
+        """Make the commit smaller, by replacing the long results of calls that it saves with placeholders.
+
+        Return whether the commit saves any results, long or not. Raises SerializationError if the commit has a single
+        actor, whose state alone is larger than `room` bytes.
+        """
         if self.is_single and (size := len(self.changes[0].state or b"")) > room:
             raise SerializationError(f"the state has {size:,} bytes, and max_entry_bytes allows at most {room:,}")
         answered = [(at, change) for at, change in enumerate(self.changes) if change.answers or change.repeated]

@@ -26,13 +26,14 @@ _PER_ITEM: Final = 100
 
 @dataclass(slots=True)
 class Part:
-    """The saved data of an actor, or about a megabyte of it if the actor is large.
+    """The saved data of an actor. A large actor is split into several parts of about a megabyte each.
 
     Attributes:
         version: The version of the actor's record. Only the first part has it.
         state: The saved state. Only the first part has it. If it is None there, the actor has no record, but may have
             scheduled calls.
-        spaces: The rows, by the name of their space. A space's header and floor come with its first rows.
+        spaces: The actor's rows, by the name of their group (*space*), such as a collection. The metadata of a space,
+            its `header` and `floor`, is in the part that has the space's first rows.
         number: The position among the actor's parts, from 1.
         has_more: Whether another part of the actor follows.
     """
@@ -63,7 +64,12 @@ class Choice(NamedTuple):
 
 
 class StoredActor(NamedTuple):
-    """A saved actor as a snapshot yields it: its text form, version, state and row spaces."""
+    """A saved actor, as a snapshot of the store yields it.
+
+    Attributes:
+        actor: The actor's type and key, as `actor_to_text` writes them.
+        spaces: The metadata of each group of the actor's rows, such as a collection, by the group's name.
+    """
 
     actor: str
     version: int
@@ -82,16 +88,18 @@ class Snapshot(Protocol):
     def scheduled(self, choice: Choice) -> Iterator[StoredCall]: ...
 
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
-        """Yield (actor, call id, answer, note) for each saved answer of a call for which a note was saved, too.
+        """Yield (actor, call id, answer, note) for the saved answers of calls. Answers without a note are skipped.
 
-        The note is the record that the call's idempotency key is in use, or else the text saved under `METHOD_OF`,
-        which names the call's method.
+        A note is a second text that was saved for the same call. For a call with an idempotency key, it is the entry
+        which shows that the key is used. For other calls, it is the text under `METHOD_OF`, which names the called
+        method.
         """
 
     def outcomes(self) -> Iterator[tuple[str, str]]:
-        """Yield (id, JSON result) for each saved transaction result that may contain a stamp.
+        """Yield (transaction id, JSON result) for the saved transaction results that may carry a hint at their type.
 
-        A stamp is a hidden text that records which classes wrote the value.
+        That hint, the *stamp*, is a hidden text that records which classes wrote the value. Results that cannot have a
+        stamp are skipped.
         """
 
     def rows(self, space: StoredSpace) -> Iterator[tuple[bytes, bytes]]: ...

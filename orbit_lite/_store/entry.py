@@ -69,16 +69,16 @@ class StoredCommit(NamedTuple):
 
 
 class Entry(NamedTuple):
-    """A decoded log entry: a batch of commits, claims and other requests from one node's journal.
+    """A decoded log entry: a batch of commits, claims and other requests that one node has sent.
 
-    `lite.RecordsEntry` describes the remaining fields.
+    `lite.RecordsEntry` describes the fields that are not listed here.
 
     Attributes:
-        version: The oldest version of entries that can express its commits.
-        homes: A flat list of actors, each followed by the node on which the directory is to place it.
-        part: The position and the bytes of one part of a large commit.
-        releases: A flat list of actors, each followed by the node and the epoch of a home that the directory is to
-            forget.
+        version: The oldest version of the entry format that can encode the entry's commits.
+        homes: Requests to the directory to place actors on nodes, as a flat list: actor, node, actor, node, and so on.
+        part: One part of a commit that is too large for one entry, as (the part's position, its bytes); or None.
+        releases: Requests to the directory to forget that actors run on nodes, as a flat list with three items for each
+            request: the actor, the node, and the epoch of that placement.
     """
 
     journal: str
@@ -116,8 +116,9 @@ class Draft:
         """Encode the collected items as one log entry, and return its bytes.
 
         Args:
-            is_packed: Whether to use the packed format, which must be the format of the commits. Only a packed entry
-                can have homes and releases.
+            is_packed: Whether to use the packed binary format instead of protobuf. The collected commits must already
+                be encoded in the same format. Only the packed format can carry `homes` and `releases`, the requests
+                that place actors on nodes and remove them.
         """
         position, part = self.part
         if is_packed:
@@ -238,7 +239,10 @@ def _pack_about(transaction: str, result: str, begun: int, nested: Sequence[Nest
 
 
 def name_parts(count: int, *, is_packed: bool) -> bytes:
-    """Encode the placeholder commit that tells the store to join and apply the `count` parts sent before it."""
+    """Encode the final item of a commit that was too large for one log entry, and was sent in `count` parts.
+
+    The item is a commit without changes of its own. It tells the store to join those parts, and to apply the result.
+    """
     old = lite.RecordsEntry(commits=[lite.RecordsCommit(parts=count)])
     return _COMMIT.pack(PACKED, 0, True) + _ABOUT.pack(0, 0, 0, 0, count) if is_packed else bytes(old)
 

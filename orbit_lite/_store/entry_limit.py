@@ -39,9 +39,10 @@ class EntryLimit:
         self._expiry: asyncio.TimerHandle | None = None
 
     async def measure(self, items: int, sending: Awaitable[None]) -> None:
-        """Await the sending of a log entry with `items` items, and adapt the limit on the items of later entries.
+        """Await `sending`, which sends a log entry of `items` items, and adjust the item limit for later entries.
 
-        The longer the event loop is blocked meanwhile, the lower the new limit.
+        This measures the longest time for which the event loop is blocked meanwhile. The longer that time is, the lower
+        the new limit.
         """
         loop = asyncio.get_running_loop()
         looked = loop.time()

@@ -25,15 +25,19 @@ from orbit_proto.orbit import lite
 
 
 def signatures_of(actor: str) -> str:
-    """Return the name of the index that records which indexes each actor of this actor's type has.
+    """Return the name of the internal index that records which indexes each actor of a type is listed in.
 
-    The name is `Type:`, which is also the prefix of the type's other indexes.
+    The type is that of `actor`. The name is `Type:`, which is also the prefix of the names of the type's other indexes.
     """
     return actor[: actor.index(":") + 1]
 
 
 def reservations_of(index: str) -> str:
-    """Return the stored name of the hidden index that has the keys which prepared actors reserve in `index`."""
+    """Return the stored name of the hidden index that has the reserved keys of the unique index `index`.
+
+    An actor reserves its new keys when it prepares a two-phase commit, so that no other actor takes them before the
+    outcome is known.
+    """
     return f":{index}"
 
 
@@ -113,7 +117,11 @@ class IndexEntries:
     # ------------------------------------------------------------ changes
 
     def replace(self, actor: str, packed: bytes | None) -> None:
-        """Replace all index keys of an actor. `packed` is None if its record is deleted."""
+        """Replace all index keys of an actor.
+
+        Args:
+            packed: The actor's new keys in all its indexes, encoded as bytes. None if the actor's record is deleted.
+        """
         recent = self._layers.recent
         recent.unsorted.setdefault(actor, recent.index_keys.get(actor))
         recent.index_keys[actor] = packed
@@ -128,12 +136,13 @@ class IndexEntries:
         self.replace(actor, pack_index_keys([*kept, *new]))
 
     def refusal(self, changes: Sequence[Change]) -> lite.RefusedCommit | None:
-        """Return why a commit violates a unique index, or None if it does not.
+        """Return why a commit must be refused because of a unique index, or None if it may proceed.
 
-        It does if two actors would have the same unique key, or if it adds a key to a unique index that some actors
-        still lack.
+        It is refused if two actors would have the same key in such an index. It is also refused if it adds a key to a
+        unique index that does not list all actors yet, because an unlisted actor may have the same key.
 
-        Only the keys that remain after all of the commit's changes count.
+        The check looks at the keys as they would be after the whole commit. So two actors may swap their keys in one
+        commit.
         """
         after = {
             one.stored_actor: None if one.state is None else one.stored_keys
@@ -178,9 +187,10 @@ class IndexEntries:
 
 
 def _sorted(layer: Recent, wanted: str) -> SortedKeys[Position]:
-    """Return the sorted entries of the index `wanted` within a set of recent changes.
+    """Return the sorted entries that a set of recent changes has for the index `wanted`.
 
-    Writes leave their entries unsorted, and this function sorts them in first. So only scans pay for sorting.
+    A write only notes which actor's keys have changed. This function first merges those changes into the sorted entries
+    of all indexes. So the cost of sorting falls on scans, and not on writes.
     """
     for actor, earlier in layer.unsorted.items():
         entries = entries_of(actor, layer.index_keys[actor])

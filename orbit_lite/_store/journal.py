@@ -126,11 +126,12 @@ class Log(Protocol):
 
 @dataclass(slots=True)
 class _Question:
-    """A request other than a commit, such as a claim or an abort, that waits to be sent in a log entry.
+    """A request other than a commit, such as to claim actors or abort transactions, that waits for a log entry.
 
     Attributes:
-        kind: The name of the list in `Draft` to which the items go.
-        waiting: The futures of the callers. They get the first abort's outcome, or for other kinds the entry's index.
+        kind: The name of the list in `Draft` to which `items` are added, such as "claims" or "aborts".
+        waiting: The futures of the callers. For "aborts", their result is the outcome of the first transaction in
+            `items`. For other kinds, it is the index of the log entry.
     """
 
     kind: str
@@ -180,19 +181,20 @@ class _Entry:
 
 
 class Journal:
-    """Batches this node's commits and claims into log entries, and answers reads from the store.
+    """Writes this node's changes of actors to the log, many in each entry, and answers reads from the store.
 
-    It implements `Records`, which documents the methods. Call `close` at the end.
+    It also writes *claims*, by which this node takes an actor over before it runs it. It implements `Records`, which
+    documents the methods. Call `close` at the end.
 
     Args:
         name: A name for this journal that was never used before in this cluster.
         clock: Returns the cluster's clock in milliseconds, which never goes back.
         now: Returns the Unix time in milliseconds, from which actors compute when their scheduled calls are due.
         max_bytes: The size limit of an entry.
-        read: Waits, for at most the given seconds, until the store has all that the log has committed. None if the
-            store always has.
+        read: Waits, for at most the given seconds, until the store has applied all committed log entries. None if the
+            store is never behind the log.
         compatible_with: The node's setting of that name, which forbids formats that an older release cannot read.
-        may_pack: Whether the node's settings allow packed entries in the Raft log.
+        may_pack: Whether the node's settings allow the packed binary format for entries, which replaces protobuf.
     """
 
     def __init__(
@@ -375,10 +377,13 @@ class Journal:
         return claimed
 
     def _claim_early(self, actor: AddressableReference) -> None:
-        """Claim an actor in the same log entry that places it on this node. Call `claim` or `_drop_claim` afterwards.
+        """Send an actor's claim ahead of time, in the same log entry that places the actor on this node.
 
-        `claim` reuses this early claim, unless the actor was claimed again since. If the actor is placed on another
-        node after all, the early claim causes at worst one refused commit on that node.
+        A claim takes the actor over, so that no other node can save it. Afterwards call either `claim` or
+        `_drop_claim`. `claim` then needs no log entry of its own, unless the actor was claimed again in between.
+
+        The directory may place the actor on another node after all. At worst, this claim then makes the store refuse
+        one commit of that node.
         """
         if (name := actor_to_text(actor)) not in self._early and name not in self._held:
             self._early[name] = self._ask("claims", _encoded(name))
@@ -394,9 +399,10 @@ class Journal:
         return None
 
     def _take_claim(self, actor: AddressableReference) -> Life | None:
-        """Fast path of `claim`: consume the claim that `_claim_early` has sent, and return the actor's record.
+        """Do the work of `claim` without waiting, if the claim that `_claim_early` has sent is already applied.
 
-        Return None if `claim` would have to wait.
+        Return the actor's record. The early claim is then used up. Return None if waiting is necessary, and the caller
+        must use `claim`.
         """
         claimed = self._early_record(name := actor_to_text(actor))
         if claimed is None or prepared_state(claimed.state) is not None:
@@ -415,10 +421,11 @@ class Journal:
         self._early.pop(name, None)
 
     def _place(self, actor: AddressableReference, node_id: NodeId) -> asyncio.Future[Any] | None:
-        """Ask the directory, in the next entry, to place an actor on a node.
+        """Add a request to the next log entry, which asks the directory to place an actor on a node.
 
         Returns:
-            A future that completes when the entry is decided, or None if entries are not packed yet.
+            A future that completes when that entry has been committed or has failed. None if the journal does not use
+                the packed binary format yet, because only that format can carry such a request.
         """
         if not self._is_packed:
             return None
@@ -432,12 +439,14 @@ class Journal:
         return answer
 
     def _release(self, actor: AddressableReference, node_id: NodeId, epoch: int) -> asyncio.Future[Any] | None:
-        """Tell the directory, in a later entry, that an actor no longer runs on a node.
+        """Tell the directory, through the log, that an actor no longer runs on a node.
 
-        A second request for the same actor comes from a call that is waiting, so it is sent at once.
+        The request normally waits a moment, so that it can share an entry that is sent anyway. If the same request is
+        made again meanwhile, a call is waiting for it, and it is sent at once.
 
         Returns:
-            A future that completes when the entry is decided, or None if entries cannot carry releases now.
+            A future that completes when the entry has been committed or has failed. None if the journal is closed, or
+                cannot yet use the entry format that carries such requests.
         """
         if not self._has_version_5 or self._is_closed:
             return None
@@ -460,7 +469,11 @@ class Journal:
         self._wake()
 
     async def _claim_all(self, actors: Sequence[str]) -> list[int]:
-        """Claim actors for an operator, even if they are locked or prepared. Return their epochs. Raises OrbitError."""
+        """Take actors over for an operator's edit, so that their current activations can no longer commit.
+
+        This also takes actors that a transaction has locked, or that have prepared a two-phase commit. Return the new
+        epoch of each actor. Raises OrbitError.
+        """
         size = max(1, _LONGEST_QUESTION // (4 * max(map(len, actors)) + PER_ITEM))
         groups = [list(actors[start : start + size]) for start in range(0, len(actors), size)]
         epochs = await asyncio.gather(*(self._ask("claims", _encoded(*group)) for group in groups))
@@ -481,9 +494,10 @@ class Journal:
         await asyncio.gather(*(self.update(lite.RecordedCallUpdate(number, due, at_ms=at)) for number in numbers))
 
     async def _takes_plans(self) -> bool:
-        """Return whether all nodes accept the fields `plan_due_ms`, `plan_ms` and `fired_ms` in a call's update.
+        """Return whether the update of a scheduled call may have the fields `plan_due_ms`, `plan_ms` and `fired_ms`.
 
-        Earlier releases refuse these fields, except in a packed entry.
+        Earlier releases refuse these fields in a log entry in protobuf, but accept them in the packed binary format. So
+        this is true once the journal uses that format.
         """
         if self._may_pack and not self._is_packed:
             self._ask_to_pack()
@@ -582,13 +596,14 @@ class Journal:
         self._callers = taken + self._arrived
 
     async def _gather(self, took: float) -> None:
-        """Wait briefly for more changes, so that the next entry carries more of them.
+        """Wait briefly for more changes, so that the next log entry carries more of them.
 
-        With many callers, wait until as many changes have arrived as there were callers. With few, wait until changes
-        stop arriving.
+        The callers whose changes were just committed are likely to send their next changes soon. If there were many
+        such callers, wait until one change per caller has arrived. If there were few, wait only until no further change
+        arrives for a few iterations of the event loop.
 
         Args:
-            took: The seconds that the last entry took, which bound the wait.
+            took: The seconds that the last entry took. The time limit of the wait is derived from them.
         """
         loop, quiet = asyncio.get_running_loop(), 0
         awaits_crowd = self._callers >= _CROWD and self._arrived < self._callers and self._has_peers()
@@ -614,7 +629,8 @@ class Journal:
     def _take(self) -> _Entry | None:
         """Fill the next log entry with as many pending commits and requests as fit.
 
-        Return None if all of them wait for the confirmation that all members read a newer entry format.
+        Return None if nothing can be sent now. That happens when the pending commits need a newer entry format, and the
+        log has not yet confirmed that all members can read it.
         """
         entry = _Entry(self._room)
         passed: list[Commit] = []  # they stay in the queue, and so do later commits of their actors
@@ -756,9 +772,9 @@ class Journal:
                 version += 1
 
     async def _upgrade(self, version: int) -> None:
-        """Ask the log whether all members read this version of the entry format.
+        """Ask the log whether all members can read this version of the entry format, and if so, allow its use.
 
-        If some member does not, refuse the commits that need this version.
+        If some member cannot, or the question fails, refuse the pending commits that need this version.
         """
         try:
             await self._log.propose(ACTORS, b"", version=version, timeout=_VERSION_PATIENCE)
@@ -815,7 +831,10 @@ class Journal:
                     await asyncio.wait([task])
 
     async def close(self) -> None:
-        """Fail everything that is not decided. Later changes are refused."""
+        """Stop sending log entries, and fail all commits and requests that are still waiting for their outcome.
+
+        Later changes are refused.
+        """
         self._is_closed = True
         tasks = [task for task in (self._sending, self._upgrading, self._packing) if task is not None]
         for task in tasks:
@@ -844,7 +863,13 @@ def _end(commits: Sequence[Commit], error: OrbitError | None) -> None:
 
 
 def _kept(state: RecordsState, id: str, actor: str = "") -> tuple[Result | None, bool]:
-    """Return the saved result of a call or transaction (or None), and whether a restore may have undone its effects."""
+    """Look up the saved result of a call or transaction, and whether its effects may have been undone since.
+
+    They may have been undone if an operator has since replaced an affected actor with an earlier copy.
+
+    Returns:
+        The result, or None if there is none; and True if the effects may have been undone.
+    """
     if (result := state.result(id, actor)) is None or result[2] is None:
         return result, False
     is_undone = state.result(RESTORED, actor, after=result[1]) is not None
@@ -867,9 +892,10 @@ def _encoded(*names: str) -> list[bytes]:
 
 
 def _final(transaction: str) -> str:
-    """Return the pseudo transaction id whose abort records that `transaction` was aborted for good.
+    """Return a made-up transaction id, which serves to record that `transaction` was aborted and must not be retried.
 
-    Nodes of every version remember aborted ids, so all of them keep this record.
+    To make that record, the journal aborts the made-up id together with the real one. Nodes of every release remember
+    the ids of aborted transactions, so even older nodes keep the record.
     """
     return f"\0final {hashlib.sha256(transaction.encode(errors='surrogatepass')).hexdigest()}"
 

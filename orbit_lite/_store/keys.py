@@ -71,14 +71,14 @@ _EXACT = 2**53
 
 @dataclass(frozen=True, slots=True)
 class Keys:
-    """Encodes the values of one annotation as sortable keys, and decodes them.
+    """Encodes the values of one annotated type as keys, which are bytes that sort like the values, and decodes them.
 
     Attributes:
-        kinds: The first bytes that the keys may have.
-        encode: Returns the key of a value. Raises Misfit.
-        prefix: Takes the start of a string, bytes or tuple, and returns the prefix that all matching keys share. Raises
-            Misfit.
-        items: For a tuple, the `shape` of each item.
+        kinds: The possible first bytes of the keys. A key's first byte tells its kind of value, such as number or str.
+        encode: Returns the key of a value. Raises Misfit if the value does not fit the annotation.
+        prefix: Takes the beginning of a string, bytes or tuple. It returns the bytes with which the keys of all values
+            with that beginning start. Raises Misfit.
+        items: For tuples, a description of the kinds of their items, such as "str, number"; see `shape`.
     """
 
     kinds: frozenset[bytes]
@@ -154,10 +154,13 @@ def has_kinds(annotation: Any, value: Any) -> bool:
 
 @lru_cache(256)
 def without_key(header: bytes) -> bytes:
-    """Remove user data from the stored header of a dict collection: replace its sample key with a blank key.
+    """Return the stored header of a dict collection without any user data in it.
 
-    The blank key has the same kinds of values. Release 0.2.0 kept a real key in the header, even after that key was
-    deleted. Any other header is returned unchanged.
+    The header has a sample key, which shows what kinds of values the dict's keys are. Release 0.2.0 used a real key as
+    the sample, and kept it even after that key was deleted. This replaces the sample with a blank key of the same
+    kinds, such as `(0, "")` for `(5, "a")`.
+
+    Any other header is returned unchanged.
     """
     with suppress(ValueError, TypeError, Misfit):
         if header.startswith(b'["dict"'):
@@ -365,7 +368,11 @@ def _as_subclass(value: Any, cls: Any) -> Any:
 
 
 def _as_number(value: Decimal, cls: type) -> Any:
-    """Convert a decoded number to `cls` if that keeps its key. Otherwise return it as an int or a Decimal."""
+    """Convert a number that was decoded from a key to `cls`: bool, int, float or Decimal.
+
+    If `cls` cannot represent the number, the converted value would encode to a different key. In that case, return an
+    int for a whole number, and the Decimal itself for any other.
+    """
     is_whole = value.is_finite() and value == value.to_integral_value()
     if cls is float and (float(value) == value or _number(float(value)) == _number(value)):
         return float(value)

@@ -37,13 +37,13 @@ _Found = TypeVar("_Found", bound=tuple[Any, ...])
 
 
 class StoredSpace(NamedTuple):
-    """The metadata of a row space (a named group of an actor's rows), with the id under which the rows are stored.
+    """The metadata of a *space*, which is a named group of an actor's rows, such as one collection.
 
     Attributes:
-        id: The id under which the rows are stored. A cleared space gets an id that was never used.
-        size: The number of rows, or None if the space has a floor.
-        floor: The space has no keys below this key.
-        header: A few bytes that belong to the space's owner, such as the end of a list.
+        id: The id under which the rows are stored. When a space is cleared, it gets a new id that was never used.
+        size: The number of rows. It is None if `floor` is set.
+        floor: All rows with a smaller key count as deleted. Empty if there is no such limit.
+        header: A few bytes for the code that uses the space. For example, a list stores there where it ends.
     """
 
     id: bytes
@@ -88,17 +88,23 @@ def _sorted_keys() -> dict[Any, SortedKeys[Any]]:
 
 @dataclass(slots=True, eq=False)
 class Recent:
-    """The changes of records that are in memory, and not yet in the stored tables. In the dicts, None means deleted.
+    """The changes of actors' records that are still only in memory, and not yet in the stored tables.
+
+    In the dicts, the value None means deleted. A *space* is a named group of an actor's rows, such as one collection.
 
     Attributes:
-        since: The index of the last entry before these changes.
-        numbers: The numbers of the scheduled calls, by actor and name.
-        times: (time of the next attempt, number) for scheduled calls, sorted. A call may have changed since.
-        spaces: All row spaces of each changed actor, by name.
+        since: The index of the last log entry before these changes.
+        numbers: The number (the id) of each scheduled call, by actor and by the call's name.
+        times: Sorted pairs of the time of a scheduled call's next attempt, and the call's number. A pair stays when its
+            call changes, so it may be outdated.
+        spaces: All spaces of each changed actor, by name.
         rows: The changed rows, by the id of their space and by key.
-        dropped: By the id of a space, the key below which its rows are garbage; None if all its rows are.
-        index_keys: All index keys of each changed actor, packed. Each change of a record sets them; a claim does not.
-        size: The bytes of the entries that made these changes, plus the memory that `weight` does not count itself.
+        dropped: The rows that were deleted in bulk, by the id of their space. The value is the key below which all rows
+            are deleted, or None if the whole space is.
+        index_keys: All index keys of each changed actor, encoded as bytes. Each change of an actor's record sets them.
+            A claim, which only takes an actor over, does not.
+        size: The bytes of the log entries that made these changes, plus some memory overhead. `weight` adds the
+            remaining overhead.
     """
 
     since: int = 0
@@ -134,21 +140,23 @@ class Recent:
 
 
 class Tables(Protocol):
-    """Read access to the stored records as of an earlier entry.
+    """Read access to the actors' records in the stored tables, which lack the changes of the latest log entries.
 
-    Ranges include their start and exclude their end. An end of None means that the range has no upper bound.
+    In methods that take a range of keys, the range includes its start and excludes its end. An end of None means that
+    the range has no upper bound.
     """
 
     def record(self, actor: str) -> Record | None: ...
 
     def repeated(self, actor: str) -> Sequence[Answer]:
-        """Return the saved results of the actor's calls that arrived more than once."""
+        """Return the saved results of those calls of an actor that it has received more than once, as after a retry."""
 
     def result(self, call: str, actor: str, spans: Sequence[int]) -> Result | None:
-        """Return the result of a call of the actor, or of a transaction if `actor` is empty.
+        """Return the saved result of a call of the actor, or of a transaction if `actor` is empty.
 
         Args:
-            spans: The spans of time in which to look for the result, the latest first.
+            spans: The numbers of the time periods to search, the latest first. Results are stored by the period of
+                `SPAN_MS` milliseconds in which they were saved, so that they can expire in groups.
         """
 
     def call(self, number: int) -> StoredCall | None: ...
@@ -194,12 +202,13 @@ class Tables(Protocol):
 
 
 class Layers:
-    """Looks records up in three layers: the recent changes, the changes before those, and the tables.
+    """Looks records up in three layers, the newest first: two sets of changes in memory, and then the stored tables.
 
     Attributes:
         recent: The changes since the last write to the tables began.
         before: The changes that are being written to the tables, or were written last.
-        skipped: How many outdated keys scans have passed since `take_recent`. Writing the changes removes those keys.
+        skipped: How many items scans have had to skip since `begin_layer`, because a newer layer had changed or deleted
+            them. Writing the changes to the tables removes these outdated items, so a high count is a reason to write.
     """
 
     def __init__(self, tables: Tables, index: int) -> None:
@@ -231,7 +240,10 @@ class Layers:
         return self.tables.record(actor)
 
     def record(self, actor: str) -> Record | None:
-        """Return the actor's record, or None if it has neither a record nor a claim."""
+        """Return the actor's record, or None if it has none.
+
+        An actor has a record as soon as a node has claimed it in order to run it, even before it saves a state.
+        """
         for layer in (self.recent, self.before):
             if actor in layer.records:
                 return layer.records[actor]
@@ -240,12 +252,12 @@ class Layers:
     def merged(
         self, scans: Sequence[Iterable[_Found]], changed: Sequence[Container[Any]], field: int, is_reversed: bool
     ) -> Iterator[_Found]:
-        """Merge the scans of `recent`, `before` and the tables, omitting items that a newer layer has changed.
+        """Merge the sorted scans of the three layers into one, omitting items that a newer layer has changed.
 
         Args:
-            scans: The three sorted scans, the newest layer first.
+            scans: The scans of `recent`, of `before` and of the tables, in this order.
             changed: The keys that `recent` has changed, and the keys that `before` has changed.
-            field: The position of that key in each item.
+            field: Each item is a tuple, and `item[field]` is the key to look for in `changed`.
         """
         tagged = [zip(scan, repeat(depth)) for depth, scan in enumerate(scans)]
         for found, depth in merge(*tagged, reverse=is_reversed):

@@ -63,14 +63,16 @@ _IDLE_MS: Final = 5_000
 
 
 class RecordsMachine:
-    """Keeps the records of actors: applies entries in the event loop, and writes their effects to SQLite in a thread.
+    """The Raft state machine that keeps the saved data (records) of all actors.
 
-    It implements both LargeStateMachine and Store.
+    It applies log entries in the event loop, and writes their effects to SQLite in a thread. It implements both
+    LargeStateMachine and Store.
 
     Args:
         folder: The folder of the SQLite file. With None, everything is in memory, and the machine has no thread.
-        owner: The id of the log to which the file belongs.
-        withheld: The names of the versions of entries that the setting `compatible_with` forbids.
+        owner: The id of the Raft log to which the SQLite file belongs.
+        withheld: The entry formats that this node must not offer to use, because the setting `compatible_with` forbids
+            them. They have names such as "actors.v5".
     """
 
     command_version = ENTRY_VERSION
@@ -132,10 +134,14 @@ class RecordsMachine:
         return bool(head.moved_to) or any(not (move.only_if_empty and (head.records or head.calls)) for move in moves)
 
     def advance_clock(self) -> int:
-        """Return the cluster's clock in milliseconds for the next entry. Kept results expire by this clock.
+        """Advance the cluster's clock, and return its time in milliseconds for the next log entry.
 
-        The clock stays close to the time of the last entry. So members agree on it regardless of when they started, and
-        an outage expires no result that a caller still has to ask for.
+        The store keeps the results of calls for a while, so that a caller who retries gets the same result. These
+        results expire by this clock.
+
+        The clock continues from the time in the last log entry, and stops a few seconds after it until the next entry
+        comes. All members have the same entries, so their clocks agree regardless of when they started. During an
+        outage no entries come, so no result expires while its caller cannot ask for it.
         """
         last, now = self.state.head.now_ms, time.monotonic_ns() // 1_000_000
         self._clock_ms = min(max(last, self._clock_ms + now - self._advanced_ms), last + _IDLE_MS)
@@ -171,9 +177,10 @@ class RecordsMachine:
         return reply
 
     def _pass_over(self, index: int, data: bytes) -> None:
-        """Replay a log entry that the records file already has, for the directory only.
+        """Replay a log entry whose changes are already in the records file, as happens after a restart.
 
-        The directory is rebuilt from the log, so it still needs the entry's placements and releases of actors.
+        The records are not changed. But the entry may also place actors on nodes, or remove them. The directory is
+        rebuilt from the log, so these requests are passed to it again.
         """
         if may_have_homes(data):
             entry = read_entry(data)
@@ -202,9 +209,10 @@ class RecordsMachine:
                     listener(TransactionEnd(transaction, index))
 
     def _backlog(self) -> Awaitable[object] | None:
-        """If the records file lags far behind the log, return an awaitable that delays the next entry; else None.
+        """Return an awaitable for the caller to await before the next log entry, if too many changes are unwritten.
 
-        If the running write fails, the next entry raises its error.
+        Return None if there is no need to wait. The awaitable waits, for a limited time, until the current write to the
+        records file has ended. It does not raise if that write fails: applying the next entry raises the error.
         """
         if self.state.recent.weight < _BACKLOG_BYTES or self._writing.done() or self._writing is self._erasing:
             return None
@@ -254,14 +262,17 @@ class RecordsMachine:
         return Counts(head.records, head.calls, head.parked, next((call.at_ms for _, call in self.due(1)), None))
 
     def life(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's record for the activation with this epoch, or None if the actor was claimed again.
+        """Return the actor's record for the activation with this epoch.
 
-        Raises as `apply` does.
+        Return None if a node has since taken the actor over for a newer activation. Raises the same errors as `apply`.
         """
         return self.ask(lambda state: state.life(actor, epoch))
 
     def result(self, call: str, actor: str = "") -> Result | None:
-        """Return the kept result of an actor's call, or of a transaction. Raises as `apply` does."""
+        """Return the saved result of an actor's call, or of a transaction if `actor` is empty.
+
+        Return None if there is no such result, or if it has expired. Raises the same errors as `apply`.
+        """
         return self.ask(lambda state: state.result(call, actor))
 
     def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
@@ -359,9 +370,10 @@ class RecordsMachine:
             self._fail(error)
 
     def snapshot(self) -> tuple[int, Iterator[bytes]]:
-        """Return the index of the file's last entry, and a copy of the file as a stream of pieces.
+        """Return the index of the last log entry that the records file reflects, and a copy of that file in pieces.
 
-        The stream raises StoreFailed if the disk has no room for the pages that change while it is read.
+        The file may be written while the copy is read, and the pages that change meanwhile need extra disk space. If
+        the disk has no room for them, reading the copy raises StoreFailed.
         """
         while True:
             self.flush()  # which also deletes some garbage
@@ -380,9 +392,13 @@ class RecordsMachine:
         return done
 
     def _begin_copy(self) -> tuple[int, SizedPieces] | Exception | None:
-        """Begin a snapshot of the file, or return None while the file still has dropped rows to delete.
+        """Begin a snapshot of the records file. Return the index of its last log entry, and the pieces of the copy.
 
-        An error is returned instead of raised, so that later writes go on.
+        Rows that were deleted in bulk are removed from the file only gradually. While the file still has such rows,
+        return None, and the caller tries again.
+
+        This runs in place of a write to the file, and a write that raises stops all later writes. So an error is
+        returned instead of raised.
         """
         try:
             if self._tables.has_garbage():
@@ -402,7 +418,10 @@ class RecordsMachine:
                 self._fail(error)
 
     def _check_records(self) -> None:
-        """Check the whole file for damage, before a copy that its receiver will not check. Raises as `apply` does."""
+        """Check the whole records file for damage. Raises the same errors as `apply`.
+
+        A backup calls this before it copies the file, because the damage would otherwise show only at the restore.
+        """
         if self._folder is None:
             return
         try:

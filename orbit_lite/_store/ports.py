@@ -75,9 +75,10 @@ class Store(Protocol):
         """
 
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
-        """Return a context manager that opens a read-only view of the store, as of now or later.
+        """Return a context manager that opens a read-only view of the store.
 
-        Call this in the event loop, and enter the context manager in another thread.
+        The view has at least all changes that were applied before this call, and may have later ones. Call this method
+        in the event loop, but enter the context manager in another thread.
         """
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> Sequence[StoredCall]:

@@ -24,7 +24,12 @@ _Send: TypeAlias = Callable[..., Awaitable[JsonText]]
 
 
 class StepWaits(Waits):
-    """Tracks the actor calls of one attempt at a step, and lends the run's queue slots while the calls wait."""
+    """Tracks the actor calls that one attempt at a workflow step is waiting for.
+
+    The step's run may occupy *slots* in queues that limit how many runs are active. A call may wait for another run
+    that needs such a slot, and so could never begin. Therefore the step lends its run's slots to that run while it
+    waits.
+    """
 
     #: `activation.lending.keep_lending` for the step's run; None: it has no slots.
     lend: Callable[[Awaited], Future[None]] | None = None
@@ -32,10 +37,12 @@ class StepWaits(Waits):
     on_key_read: Callable[[], None] | None = None
 
     def send(self, call: ActorCall, send: _Send, timeout: float) -> Coroutine[Any, Any, JsonText]:
-        """Send a step's call, and lend the run's queue slots to any run that the call waits for.
+        """Send an actor call that a step makes. If the call waits for another run, lend it the step's queue slots.
 
-        A call that only awaits a run is sent as it is, since its caller lends the slots. So is a call in a transaction,
-        which cannot await a run.
+        A slot is a run's permission to be active in a queue. No slots are lent here in two cases:
+
+        - The call does nothing but wait for a run. The code that makes such a call lends the slots itself.
+        - The call is part of a transaction, where waiting for a run is not possible.
         """
         note_key_read()  # no reply says whether an actor on another node has read the key
         if self.lend is None or call.transaction or SYSTEM_METHODS.only_waits(call.method):
@@ -47,14 +54,21 @@ class StepWaits(Waits):
             return await super().send(call, send, timeout)
 
     def close(self) -> None:
-        """Note that the attempt has ended: stop lending slots, and stop recording reads of the `step_key()`."""
+        """Note that the attempt at the step has ended.
+
+        Code that outlives the attempt can then no longer lend the run's queue slots to other runs. Its calls of
+        `step_key()` are no longer recorded either.
+        """
         self.lend = None
         self.on_key_read = None
         super().close()
 
 
 def note_key_read() -> None:
-    """In a step, record that its `step_key()` may have reached an outside service. Any thread may call this."""
+    """Record that the current workflow step may have passed its idempotency key to an outside service.
+
+    That key is the value of `step_key()`. Outside a step, this does nothing. Any thread may call it.
+    """
     waits = current_waits.get()
     record = waits.on_key_read if isinstance(waits, StepWaits) else None
     if record is not None:
@@ -63,9 +77,13 @@ def note_key_read() -> None:
 
 @contextmanager
 def lending(awaited: Awaited) -> Iterator[None]:
-    """Inside the `with` block, lend the current step's queue slots to the run or call that the step awaits.
+    """Inside the `with` block, let the run that the current step waits for use the queue slots of the step's own run.
 
-    Outside a step, or if the run holds no slots, this does nothing.
+    A slot is a run's permission to be active in a queue that limits concurrency. Without the loan, the awaited run
+    might never begin. Outside a step, or if the step's run has no slots, this does nothing.
+
+    Args:
+        awaited: the run that the step waits for, or an actor call that may in turn wait for a run.
     """
     waits = current_waits.get()
     if not isinstance(waits, StepWaits) or waits.lend is None:

@@ -34,12 +34,20 @@ Ask = Callable[..., Awaitable[Any]]
 
 
 def stopped_name(action: Action, run_id: str) -> str:
-    """Return the name of the fictitious scheduled call that a transaction cancels to announce that it stops a run."""
+    """Return the name under which a transaction records that it cancels or terminates a workflow run.
+
+    The run's actor cancels a scheduled call of this name, although no such call exists. The cancellation becomes part
+    of the transaction's changes, and so reaches the coordinator, where `waits_for` finds it.
+    """
     return f"{STOPPED}{action} {run_id}"
 
 
 def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action, run_id: str) -> Ask:
-    """Return a function that sends an action to a run with the node's own authority, without the workflow's name."""
+    """Return a function that sends an action, such as a cancellation, to a workflow run.
+
+    The node itself is the caller of that request. The request identifies the run by its actor and id alone, so the
+    workflow's name is not needed.
+    """
 
     def ask(*, is_repeat: bool = False) -> Awaitable[Any]:
         return system.invoke(actor, WORKFLOW, operator_arguments(RunRequest(action, run_id, is_repeat=is_repeat)))
@@ -61,10 +69,10 @@ async def stop_run(ask: Ask, timeout: float | None) -> None:
 
 
 def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float], Awaitable[None]]]:
-    """Return one function for each run that a committed transaction has stopped.
+    """Return one waiting function for each workflow run that a committed transaction has cancelled or terminated.
 
-    Each function takes a deadline, and waits until the stop has reached the run's descendants. The transaction calls
-    them after its commit, as its `Run.afterwards`.
+    Each function takes a deadline. It waits until the run's child runs, and their children in turn, have been told to
+    stop too. The transaction keeps the functions in `Run.afterwards`, and calls them after its commit.
     """
     waits: list[Callable[[float], Awaitable[None]]] = []
     for change in committed.changes:
@@ -76,12 +84,15 @@ def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float
 
 
 async def _wait(ask: Ask, run_id: str, deadline: float) -> None:
-    """Repeat the request to stop a run until the stop has reached all the run's descendants.
+    """Wait until a run's cancellation or termination has reached its child runs, and their children in turn.
 
-    Inside a turn, or a call that has locked actors, the wait is postponed until that call has committed.
+    This polls by repeating the request to stop the run. Children hear of the stop only after it is committed. So if the
+    current actor call is running a method or has locked actors, this returns at once, and the wait takes place after
+    that call's commit.
 
     Raises:
-        TimeoutError: shortly before the deadline, so that the caller still hears that the stop is saved.
+        TimeoutError: not all children were reached in time. It is raised shortly before the deadline, so that the
+            caller gets this error, which says that the stop is saved, instead of a timeout of its own.
     """
     call = current_call.get()
     turn = current_turn.get()

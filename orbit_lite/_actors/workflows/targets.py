@@ -54,7 +54,10 @@ def target_of(function: Any) -> Target:
 
 
 def class_target(function: Any, caller: ActorCaller) -> Target:
-    """Return the workflow that an unbound method such as `Order.fulfil` refers to. The target's actor has no key."""
+    """Return the workflow that an unbound method such as `Order.fulfil` refers to.
+
+    Such a method names an actor type, but no single actor. So the actor reference in the result has no key.
+    """
     actor_type = definition_of(getattr(function, OWNER, object))
     if actor_type is None:
         raise Misuse("give a method with @workflow of an actor's class: runs(Order.fulfil)")

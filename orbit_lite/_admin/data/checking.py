@@ -219,10 +219,11 @@ class Check:
         self._try(subject, lambda: form and form.load(parse_result(text), name, stamp=stamp))
 
     def _check_by_stamp(self, subject: str, text: str, stamp: str) -> None:
-        """Check a saved signal or transaction result against the class that its stamp names.
+        """Check that a saved signal or transaction result can be read as the class that wrote it.
 
-        The stamp is a saved hint at the value's type. There is no better source: only the code that reads such a
-        value declares its type.
+        No declaration gives the type of such a value: only the code that reads it names a type, when it runs. So the
+        class is looked up by the value's *stamp*, a hint at its type that was saved with it. If no known class matches
+        the stamp, report a warning that the value cannot be checked.
         """
         own = self._classes.get(cast(AddressableReference, self._actor).addressable_type)
         for cls in own or chain(*self._classes.values()):
@@ -312,9 +313,9 @@ class Check:
             replay.close()
 
     async def _check_data(self, subject: str, replay: Replay) -> None:
-        """Replay an open workflow run, and report the saved steps for which the new code passes different data.
+        """Replay an open workflow run with the new code, and report saved steps that would now get other arguments.
 
-        This is for a run that would not pause at once under the new code.
+        Such a difference may pause the run later. Call this only for a run that the new code would not pause at once.
         """
         mismatch, is_reached = await foretell(replay)
         if mismatch is not None:

@@ -46,16 +46,18 @@ class Edit:
 
     Attributes:
         state: the new state, in its stored form. None deletes the state and all rows.
-        spaces: the changes to the actor's rows, by the name of their space.
+        spaces: the changes to the actor's rows, by the name of their group (*space*), such as a collection.
         later: the scheduled calls to add.
         cancelled: the names of the scheduled calls to drop.
         is_whole: first drop all of the actor's rows and scheduled calls.
         read: the version that the actor's record must have; 0 means that there must be no record. None accepts any.
-        least_version: the lowest new version. The names of scheduled calls derive from versions, so an actor that
-            comes from elsewhere with its calls must not count from 1 again.
-        index_keys: the state's index keys. With None, `Editor.index_keys` computes them, and so refuses a state that
-            does not load.
-        is_restore: the edit may undo earlier calls, so their saved answers no longer prove that they took effect.
+        least_version: the lowest version that the actor may have after the edit. An imported or renamed actor must not
+            count from 1 again: the names of new scheduled calls are derived from the version, and could repeat the
+            names of the calls that the actor brings along.
+        index_keys: the keys under which the indexes list the new state. With None, `Editor.index_keys` computes them.
+            It must load the state for that, so the edit fails if the state does not load.
+        is_restore: the edit puts back an earlier copy of the actor. The saved answer of a call then no longer proves
+            that the call's effects are still there.
     """
 
     actor: AddressableReference
@@ -87,17 +89,20 @@ class Session:
     async def commit(
         self, edits: Sequence[Edit], *, counts: bool | int = True, revise: _Revise | None = None
     ) -> list[int]:
-        """Commit all edits or none, within the limits of a transaction. Return the actors' new versions.
+        """Commit all edits or none, and return the actors' new versions. The size limits of a transaction apply.
 
-        When it returns, no node serves the old states.
+        When this returns, no node serves the old states.
 
         Args:
-            counts: whether the audit record counts these actors. A number counts only that many of the first edits.
-            revise: returns the edits to make instead, with the same actors, order and `is_whole`. It runs when nobody
-                else can change these actors, so edits that depend on saved data succeed on busy actors, too.
+            counts: whether the command's audit record includes these actors in its number of changed actors. If it is a
+                number, only the actors of that many edits are included, from the first edit on.
+            revise: returns edits that replace `edits`. They must have the same actors, order and `is_whole`. It is
+                called once nobody else can change these actors. So it can compute edits from their saved data, even for
+                busy actors, without that data becoming outdated before the commit.
 
         Raises:
-            CommitRefused: an actor does not have the version `read`. Also UniqueViolation and IndexNotReady.
+            CommitRefused: an actor does not have the version in its `Edit.read`. Its subclasses UniqueViolation and
+                IndexNotReady mean that a unique index has refused the edits.
             StateUnknown: the edits may have been made.
             OrbitError: nothing has changed.
         """
@@ -119,7 +124,11 @@ class Session:
 
 
 def _loses_failure_flags(edit: Edit) -> bool:
-    """Return whether an edit may leave a failed or paused run without the failure flag by which listings find it."""
+    """Return whether an edit saves a failed or paused workflow run without also adding the run's failure flag.
+
+    The failure flag is a scheduled call that never falls due. Listings find failed and paused runs by these flags, so
+    they would miss a run that has none.
+    """
     return RUNS in edit.spaces and lacks_failure_flag(edit.actor, edit.spaces[RUNS].rows.values(), edit.later)
 
 
@@ -228,8 +237,11 @@ class Editor:
     async def _try(self, edits: Sequence[Edit], epochs: list[int], revise: _Revise | None = None) -> list[int]:
         """Make one attempt to claim the actors and commit the edits. Return the new versions.
 
+        A claim takes an actor over from its node, and gives the actor a new epoch.
+
         Args:
-            epochs: an output list. Its items are replaced by the epochs of the first `len(epochs)` claims.
+            epochs: a list in which the caller receives the new epochs, even if the commit fails. It keeps its length:
+                item `i` is overwritten with the epoch of the actor of `edits[i]`.
         """
         names = [actor_to_text(edit.actor) for edit in edits]
         await self.journal.read([])  # a node that has left consensus, or is shutting down, says so
@@ -269,7 +281,8 @@ def _look(state: RecordsState, actor: str, edit: Edit) -> _Found:
 def _change(now: int, edit: Edit, epoch: int, found: _Found) -> Change:
     """Convert an edit to the `Change` that the journal commits.
 
-    Raises OrbitError if the actor waits for an outside transaction, or does not have the version `edit.read`.
+    Raises OrbitError if the actor does not have the version `edit.read`. It also raises if the actor has prepared a
+    two-phase commit that is coordinated outside the cluster, and still waits for the outcome.
     """
     if (prepared := prepared_state(found.state)) is not None:
         raise ClusterError(

@@ -45,7 +45,7 @@ def chunks_of(
         opening: opens the snapshot to read; the result of `Store._snapshot`.
         types: the actor types to export. If this and `actors` are empty, all actors are exported.
         actors: single actors to export, as `actor_to_text` writes them.
-        has_stamps: include the stamps, which hint at the types of saved values.
+        has_stamps: include the *stamp* of each value, a hint at the value's type that was saved with it.
         has_names: include the argument names of scheduled calls.
     """
     count, start = 0, start_line(unix_ms(), is_selection=bool(types or actors))
@@ -135,10 +135,12 @@ def exported_parts(
 
 
 def kept_answers(journal: Journal, store: Store) -> AsyncGenerator[lite.ScanSavedResponse, None]:
-    """Yield batches of the saved answers of calls, each with the note that names its method.
+    """Yield, in batches, the answers that the store keeps so that a repeated call need not run again.
 
-    The outcomes of transactions follow, as answers of the pseudo-type `TRANSACTION`. The caller must close the
-    generator.
+    Each answer comes with a second saved text, which names the method that was called.
+
+    The saved results of transactions follow. They have no actor, so each appears as the answer of a made-up actor of
+    the type `TRANSACTION`. The caller must close the generator.
     """
 
     def batches(opening: AbstractContextManager[Snapshot]) -> Generator[lite.ScanSavedResponse, None, None]:

@@ -52,10 +52,12 @@ class Fences:
         """Pause these actors on all nodes for the duration of the block.
 
         Yields:
-            A list in which the block stores the epochs of its claims. Older activations end when the block ends.
+            A list with one item for each actor. When the block claims an actor, that is, takes it over in order to edit
+                it, it stores the actor's new epoch there. After the block, all nodes end that actor's activations with
+                an older epoch.
 
         Raises:
-            ClusterError: a node that may run actors does not take part. The block has not run.
+            ClusterError: a node that may run actors has not confirmed the pause. The block has not run.
         """
         request = lite.HoldRequest(uuid.uuid4().hex, list(actors), [0] * len(actors))
         _, problem = await asyncio.gather(self.hold(request), self._tell_others(request, is_release=False))
@@ -89,7 +91,11 @@ class Fences:
         await self._node.actors._supersede([(actor_from_text(actor), None) for actor in request.actors])
 
     async def release(self, request: lite.HoldRequest) -> None:
-        """End a hold on this node, and end the activations that are older than the request's epochs."""
+        """Let the actors that `hold` has paused on this node be activated again.
+
+        The request has the epoch that the operator's edit has given each actor. Any activation with an older epoch is
+        ended first, because its state may be outdated.
+        """
         claimed = zip(request.actors, request.epochs, strict=False)
         await self._node.actors._supersede([(actor_from_text(actor), epoch) for actor, epoch in claimed if epoch])
         if (task := self._holds.get(request.id)) is not None:

@@ -36,11 +36,14 @@ _MOST_WARNINGS: Final = 20
 
 
 class Checks:
-    """Validates the parts of one import, in the order of the file.
+    """Validates the actors in an import file, one line after the other. Each line has an actor, or a part of an actor.
 
-    A name that the code does not know is probably a typo in a line that a person wrote, so it is refused. In a backup
-    it is a leftover of earlier code, and only gives a warning. An export may have both: there, a name counts as a typo
-    if it is close to a known name.
+    The data may use a name that the deployed code does not know, such as that of a field or an actor type. What happens
+    then depends on where the data comes from:
+
+    - In a hand-written file, the name is probably a typo. The import is refused.
+    - In a backup, the name is left over from earlier code. It only causes a warning.
+    - An export may have been edited by hand. The import is refused only if the name is close to a known name.
 
     Args:
         is_forced: accept even data that the classes refuse.
@@ -65,7 +68,15 @@ class Checks:
         self._lists: dict[str, range | None] = {}  # for its spaces so far: the positions that a list still lacks
 
     def check(self, part: Part, *, is_exported: bool) -> Sequence[IndexKey]:
-        """Check the next part, and return the index keys of its state. Raises OrbitError."""
+        """Check the next line of the import, which has an actor or a part of one. Raises OrbitError if it is refused.
+
+        Args:
+            is_exported: the file is an export, and was not written by hand. Unknown names that do not look like typos
+                then only cause warnings.
+
+        Returns:
+            The keys under which the indexes list the actor's state.
+        """
         first = self._first or part
         if (part.actor, part.number) != (first.actor, self._number):
             raise ParseError(f"part {self._number} of {quote(str(first.actor))} is missing before it")
@@ -126,9 +137,10 @@ class Checks:
         return () if part.state is None else self._editor.index_keys(name, part.state)
 
     def _oddities(self, part: Part) -> Iterator[tuple[str, bool]]:
-        """Yield the problems of data that could be saved, but would never be used as intended.
+        """Yield the likely mistakes in imported data that would not keep it from being saved.
 
-        Each item is the problem's text, and whether it looks like a typo.
+        Examples are an unknown actor type or collection, and a scheduled call that would fail. Each item is a message,
+        and whether the mistake looks like a typo.
         """
         name, registry = part.actor.addressable_type, self._editor.registry
         for one in sorted({name, *(call.target.addressable_type for call in part.calls)} - self._types):

@@ -185,7 +185,11 @@ class Import:
         self.progress.is_accepted = True
 
     async def _check_ready(self, actor_type: str, index: str) -> None:
-        """Refuse the file if a saved actor outside it is not in a unique index yet: it may have any key."""
+        """Raise ClusterError if a unique index is too incomplete to check the imported actors against it.
+
+        A saved actor that the index does not list yet may have the same value as an imported actor. Such an actor is
+        harmless only if the file has it too, because the import then replaces it.
+        """
         page = ActorPage((), has_more=True)
         while page.has_more:
             after = page.actors[-1].actor if page.actors else None

@@ -106,11 +106,12 @@ def loss_line(loss: Loss, remains: Part | None) -> bytes:
 
 
 def line_of(part: Part, has_stamps: bool = True, has_names: bool = True) -> bytes:
-    """Return the export's line for one part of an actor.
+    """Return the line of an export that has this actor, or this part of a large actor.
 
     Args:
-        has_stamps: include the stamps, which hint at the types of values. Release 0.2.0 refuses them.
-        has_names: include the argument names of scheduled calls. Releases up to 0.4.0 refuse them.
+        has_stamps: include the *stamp* of each value, a hint at the value's type that was saved with it. Release 0.2.0
+            cannot import a line with stamps.
+        has_names: include the argument names of scheduled calls. Releases up to 0.4.0 cannot import a line with them.
     """
     return _line(_part_fields(part, has_stamps, has_names))
 
@@ -209,11 +210,13 @@ def read_line(line: bytes) -> Part | str:
     """Parse one line of an export.
 
     Returns:
-        The part of an actor that the line has. For other lines, their kind: START, PARTIAL (the start of a partial
-        export), LOSS or END.
+        A `Part` if the line has an actor's data. For any other line, a constant that names its kind: START for the
+            first line, PARTIAL for the first line of an export that lacks some data, LOSS for a line that describes
+            lost data, or END for the last line.
 
     Raises:
-        ParseError: its message is worded to follow the line's number.
+        ParseError: the line is invalid. The message has no subject, as in "is not UTF-8", so that the caller can put
+            the line's number before it.
     """
     try:
         fields = None if line.startswith(b"[") else parse_strictly(line)

@@ -47,10 +47,10 @@ class ScheduleMerge:
         self.open_runs = 0
 
     async def is_possible(self) -> bool:
-        """Return whether the actors can be merged.
+        """Return whether the actor of a renamed job's old name can be merged into the actor of its new name.
 
-        Both must have a schedule and equal states, and the old actor must have no rows except those of its schedule and
-        runs.
+        Three conditions must hold. Both actors have a schedule. Their states are equal. And the old actor has saved
+        nothing else but its schedule and its runs.
         """
         old, new = await self._load_both()
         self.open_runs = open_in(old.spaces[RUNS].header) if RUNS in old.spaces else 0
@@ -126,7 +126,8 @@ async def _move_run(old: _Side, new: _Side, run_id: str) -> None:
 def _set_aside(old: _Side, new: _Side, run: RunRow) -> None:
     """Give a run of the old actor another id, because the new actor has a run with the same id.
 
-    During a rolling deploy, both names may start a run for the same time. Raises ClusterError if the old run is open.
+    That can happen during a rolling deploy, when the job's schedule starts the same run under both the old and the new
+    name. Raises ClusterError if the old actor's run has not ended.
     """
     if run.status not in ENDED:
         raise ClusterError(

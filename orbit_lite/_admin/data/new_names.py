@@ -44,7 +44,10 @@ class NewNames:
         self.has_unfinished_children = False
 
     def note_steps(self, part: Change) -> None:
-        """Record which runs of an actor have steps that launch or run the job, under its old or its new name."""
+        """Find the workflow runs in an actor's saved data that have used the renamed job, and remember them.
+
+        A run has used the job if one of its steps has launched or run the job, under either the old or the new name.
+        """
         for key, data in part.spaces[STEPS].rows.items() if STEPS in part.spaces else ():
             step = StepRow.read(cast(bytes, data))
             if _is_step_of(step, self._new):
@@ -126,8 +129,9 @@ def _step_name(kind: StepKind, job: str) -> str:
 
 
 def _is_step_of(step: StepRow, job: str) -> bool:
-    """Return whether a workflow step has launched or run this job.
+    """Return whether a saved workflow step has launched or run the job with the name `job`.
 
-    Such a step has no target actor, and only a name with a dot can be a job's name.
+    Such a step is named after the job and, unlike a step that calls an actor, records no target actor. A job's name
+    always contains a dot, so the result is False for any name without one.
     """
     return step.is_work and "." in job and not step.target and step.name == _step_name(step.kind, job)

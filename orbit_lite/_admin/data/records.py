@@ -76,7 +76,10 @@ class RecordsAdministration:
         return await self._store.read(lambda state: state.rows.spaces(actor_to_text(actor)))
 
     async def record(self, actor: AddressableReference) -> Record | None:
-        """Return an actor's epoch, version and state, or None if it has neither a saved state nor a claim."""
+        """Return an actor's epoch, version and state, or None if the store has no record of it.
+
+        An actor has a record as soon as a node has claimed it in order to run it, even before it saves a state.
+        """
         return await self._store.read(lambda state: state.record(actor_to_text(actor)))
 
     async def parked(self, limit: int) -> list[AddressableReference]:
@@ -98,9 +101,10 @@ class RecordsAdministration:
         return [(actor_from_text(name), _recorded(call)) for name, call in calls[:limit]]
 
     async def _schedules(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
-        """Return up to `limit` schedule flags, the dormant calls that stand for schedules, each with its actor.
+        """Return up to `limit` schedule flags, each with its actor.
 
-        `recorded` may not reach them, because they sort after all calls that fall due.
+        A schedule flag is a scheduled call that never falls due. It only serves to find a workflow's schedule. The
+        method `recorded` lists these flags after all ordinary calls, so its limit may cut them off.
         """
         calls = await self._store.read(lambda state: state.calls_at(SCHEDULE_DUE, limit))
         return [(actor_from_text(name), _recorded(call)) for name, call in calls if call.method == WORKFLOW]
@@ -110,9 +114,10 @@ class RecordsAdministration:
         return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
 
     async def _count_failed(self, limit: int) -> int:
-        """Return how many runs have failed, up to `limit`, by counting their failure flags.
+        """Return how many workflow runs have failed, up to `limit`.
 
-        Flags of expired runs do not count: release 0.2.0 leaves them behind.
+        This counts failure flags: each failed run has a scheduled call that never falls due, and only serves to find
+        the run. Release 0.2.0 does not delete the flag when its run expires, so flags of expired runs are skipped.
         """
         calls = await self._store.read(lambda state: state.calls_at(FAILED_RUN_DUE, limit))
         flags = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)

@@ -45,13 +45,13 @@ _PASSES: Final = 8
 
 
 class _Reference(NamedTuple):
-    """A scheduled call or a row that still has the old type name.
+    """A scheduled call, or the saved row of a workflow run or step, that still contains the old type name.
 
     Attributes:
         owner: the actor that has the call or the row.
         call: the scheduled call, or None for a row.
-        run: the key of the row, which is that of a run or a step.
-        space: the space of the row.
+        run: the key of the row.
+        space: which group of the actor's rows has the row: that of its runs, or that of their steps.
     """
 
     owner: AddressableReference
@@ -62,11 +62,11 @@ class _Reference(NamedTuple):
 
 @dataclass(slots=True)
 class _Moving:
-    """An actor that is being moved to the new name, while its parts are read.
+    """An actor that is being copied to the new type name. A large actor is read and copied in several parts.
 
     Attributes:
         first: the actor's first part, which has its state and version.
-        spaces: the rows that have been read, but not copied yet.
+        spaces: the rows that have been read but not copied yet, by the name of their group, such as a collection.
         copied: the version of the new actor if some rows have been copied already, else None.
     """
 
@@ -95,9 +95,10 @@ class Rename:
         self._merges: list[ScheduleMerge] = []
 
     async def survey(self) -> AsyncGenerator[lite.RepairProgress]:
-        """Count the data that would move, and yield the counts so far. Change nothing.
+        """Check that the rename is possible, and count the data that it would move. This changes nothing.
 
-        Raises OrbitError if nothing is saved of the old type, or if the rename is not possible.
+        The running totals are yielded after each batch of actors. Raises OrbitError if nothing is saved under the old
+        type name, or if the rename is not possible.
         """
         members = [view.node for view in self._node.directory.members() if view.node.status is not NodeStatus.STOPPED]
         if hosts := [str(node.id) for node in members if self._old in node.capabilities.addressable_types]:
@@ -255,7 +256,8 @@ class Rename:
 
         Args:
             sources: the current records of the old actors.
-            partial_actor: an actor of which more rows follow. Its rows so far are copied, and it is not deleted yet.
+            partial_actor: a large actor in the batch whose rows have not all been read yet, or None. This commit copies
+                only the rows that have been read, and does not delete the actor under its old name.
         """
         targets = await saved_actors(self._records, [self._renamed(one.first.actor) for one in batch])
         if taken := [target.actor for target in targets if self._is_taken(target)]:
@@ -297,8 +299,9 @@ class Rename:
     async def _move_references(self, session: Session, references: Sequence[_Reference]) -> int:
         """Put the new type name into these scheduled calls and rows. Return how many calls have moved.
 
-        A moved call gets a new number, so an attempt under its old number could take effect in addition to the new
-        call. To prevent that, the commit also includes the call's target.
+        A scheduled call is moved by replacing it with a new call, which has a new number. An attempt at the old call
+        may still be under way, and then both calls could take effect. To prevent that, the commit also claims the actor
+        that the call goes to, so that this actor's current activation can no longer commit.
         """
         owners = [self._renamed(one.owner) for one in references]
         others = [actor for one in references if one.call for actor in (one.owner, self._renamed(one.call.target))]

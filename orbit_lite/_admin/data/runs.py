@@ -295,7 +295,8 @@ class Runs(lite.RunsBase):
     def counts(self) -> tuple[int, int]:
         """Return the cached numbers of paused and of failed runs.
 
-        If they may have changed, count again in the background. So a node counts only while somebody asks.
+        If the numbers may be outdated, this also starts a new count in the background, whose result a later call
+        returns. A node on which nobody calls this method does no such counting.
         """
 
         async def count() -> None:
@@ -378,8 +379,13 @@ def _step(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> lite.RunSt
 def _attempt_began(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> int:
     """Return the time at which a step's last attempt fell due, in Unix milliseconds.
 
-    That is the latest of these times that is not after the step's outcome: the step's start, the start or retry time
-    of a failed attempt, and a retry of the whole run.
+    That time is not saved, so it is derived from the times at which an attempt can have been due:
+
+    - when the step first began,
+    - when a failed attempt began, and when its retry was due,
+    - when the whole run was retried.
+
+    The latest of these is returned. If the step has ended, times after its end are ignored.
     """
     causes = [step.began]
     for failure in failures:

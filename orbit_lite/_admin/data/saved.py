@@ -33,7 +33,10 @@ async def scan(editor: Editor, types: Sequence[str] = (), actors: Sequence[str] 
 
 
 def is_collection(space: str) -> bool:
-    """Return whether a space of rows is a user's collection. The names of internal spaces contain a blank."""
+    """Return whether the named group of an actor's rows is a collection that the user has declared.
+
+    The name of a collection is a Python identifier. The names of the library's own groups contain a space character.
+    """
     return space.isidentifier()
 
 

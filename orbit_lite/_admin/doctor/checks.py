@@ -141,7 +141,11 @@ class _Cluster:
         return sum(map(self.takes_part, self.voters)) > len(self.voters) // 2
 
     def takes_part(self, name: str) -> bool:
-        """Return whether the member answers, takes entries, and has not left consensus because of a failure."""
+        """Return whether the named member does its part in Raft.
+
+        It must answer, it must accept the log entries that the leader sends, and it must not have stopped its Raft
+        because of a failure.
+        """
         has_left = any(one.name == name and one.raft is not None and one.raft.failure for one in self.patients)
         return not has_left and name not in self.stalled and self.answers(name)
 
@@ -230,7 +234,8 @@ def _quorum(cluster: _Cluster) -> _Found:
 def _too_few_voters(cluster: _Cluster, raft: RaftReport) -> _Found:
     """Yield a finding if the cluster has too few voters.
 
-    It is bad if members that should vote do not. It is advice if the cluster is too small to survive losing a voter.
+    The verdict is BAD if some members should be voters but are not. It is ADVICE if a cluster of several members has
+    fewer than three voters, because it then stops when one voter fails.
     """
     voters = cluster.voters
     missing = next(patient.missing_voters for patient in cluster.patients if patient.raft is raft)

@@ -31,10 +31,14 @@ _MOST_TOLD: Final = 20
 
 @dataclass(eq=False, repr=False)
 class Containment:
-    """Runs the watchdog of shard 0, and handles the stall reports of all shards of the node.
+    """Handles stalls on one node. A *stall* is a period in which some code blocks an event loop.
+
+    It runs the watchdog that detects stalls of the node's first event loop (shard 0). It also receives the reports of
+    the other shards' stalls.
 
     Attributes:
-        voters: returns the addresses of the nodes that can keep stuck actors from moving elsewhere.
+        voters: returns the addresses of the nodes to tell which actors' methods are still running during a stall. Those
+            nodes can keep these actors from being started on another node.
         make_pool: returns a new connection pool, with which the watchdog sends reports while the loop is blocked.
     """
 

@@ -184,7 +184,10 @@ class DiagnosisService(lite.DiagnosisBase):
         return lite.NoteStallResponse()
 
     async def judge_attempt(self, judge_attempt_request: lite.JudgeAttemptRequest) -> lite.JudgeAttemptResponse:
-        """Answer whether an attempt of a call has crashed an incarnation of this node, or cost it its lease."""
+        """Answer whether an earlier attempt at a call has crashed this node's process, or made the node lose its lease.
+
+        Another node asks this before it tries the call again, so that one call cannot bring down node after node.
+        """
         check_node(current_call())
         asked = judge_attempt_request
         return lite.JudgeAttemptResponse(None if self.judge is None else await self.judge(asked.life, asked.mark))
@@ -221,12 +224,14 @@ async def send_stall(channel: Any, stall: Stall) -> None:
 
 
 async def judge_attempt(channel: Any, incarnation: str, record_id: str, *, timeout: float) -> bool | None:
-    """Ask a node whether an attempt of a call has crashed one of its incarnations, or cost it its lease.
+    """Ask a node whether an attempt at a call has crashed the node's process, or made the node lose its lease.
 
-    Return None if the node does not know the incarnation. Raises OrbitError.
+    Return None if the node does not know `incarnation`. Raises OrbitError.
 
     Args:
-        record_id: the id of the attempt record, which a suspect call saves before it runs.
+        incarnation: identifies the start of the node's process in which the attempt ran.
+        record_id: identifies the attempt. When a call is tried again after an attempt was lost, the new attempt saves a
+            record with this id before it runs.
     """
     request = lite.JudgeAttemptRequest(incarnation, record_id)
     answer = await lite.DiagnosisStub(channel).judge_attempt(request, timeout=timeout)

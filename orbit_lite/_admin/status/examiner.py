@@ -87,7 +87,10 @@ class Examiner:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def log_unmatched_rules(self) -> None:
-        """Warn of rules for a type that no member has so far, or for a method that this node's class lacks."""
+        """Log a warning if access rules name actor types or methods that do not exist.
+
+        A type exists if any member hosts it now. Methods are checked only for the types that this node hosts.
+        """
         hosted = {*self._hosted()}
         types = {name for view in self._node.directory.members() for name in view.node.capabilities.addressable_types}
         if problems := list(unmatched(self._ruled, hosted, types - hosted)):

@@ -29,7 +29,10 @@ class EndpointReport:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TransportReport:
-    """Statistics of a node's outgoing connections and calls since its start. `average_latency` is in seconds."""
+    """Statistics of the connections and calls that a node has made since it started.
+
+    `average_latency` is in seconds.
+    """
 
     total_connections: int = 0
     total_requests: int = 0

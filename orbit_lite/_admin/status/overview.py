@@ -62,9 +62,10 @@ class ClusterState:
         voters: the Raft voters, or None without Raft.
         leader: the Raft leader, or None if there is none.
         term: the Raft term, or 0 without Raft.
-        recorded: the first scheduled calls, each with its actor.
+        recorded: the beginning of the list of scheduled calls, each with the actor that has scheduled it.
         recorded_count: how many scheduled calls there are in all.
-        schedules: the schedule flags, which are dormant calls that stand for schedules. `recorded` may have them, too.
+        schedules: one scheduled call for each workflow schedule. Such a call never falls due, and only serves to find
+            the schedule. The same calls may appear in `recorded`, too.
     """
 
     cluster_id: str

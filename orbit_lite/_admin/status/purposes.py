@@ -43,8 +43,11 @@ def purpose_of(call: LaterCall) -> str:
 def next_time_of(scheduled: RecordedCall) -> int | None:
     """Return the time that operators see for a scheduled call, in Unix milliseconds.
 
-    For a schedule this is its next run, and for a failed run its expiry. Return None if the call is parked, and 0 if it
-    has no meaningful time.
+    That is usually the time of the call's next attempt, or None if the call is parked, so no longer retried.
+
+    Some internal calls never fall due, and only serve to find a schedule or a workflow run. For a schedule's call,
+    return the time of its next run. For a failed run's call, return when the run expires. For the call of a queued or
+    running run, return 0.
     """
     call = scheduled.call
     if scheduled.at is None or call.method != WORKFLOW:

@@ -77,11 +77,15 @@ class _Unknown:
 
 
 class Trial:
-    """Explores one path through a workflow's code, by giving made-up answers to requests instead of running them.
+    """Explores one path through a workflow's code, by making up the results of steps and waits instead of running them.
+
+    A made-up result may have several possible values, such as True and False. Each of these choices may lead the code
+    along another path.
 
     Args:
         replay: a new replay from `Replay.again`.
-        plan: the index of the option to take at each of the first choices.
+        plan: the path to explore: for each of the first choices, the index of the option to take. All later choices
+            take their first option.
     """
 
     def __init__(self, replay: Replay, plan: Plan) -> None:
@@ -97,7 +101,11 @@ class Trial:
         self._chosen: dict[object, int] = {}
 
     def choose(self, key: object, options: Sequence[_Option]) -> _Option:
-        """Pick one of the options as the plan says, or the first beyond the plan. The same key gets the same option."""
+        """Pick one of the possible values for a made-up result.
+
+        The trial's plan lists which option to take at each of the first choices. Once that list is used up, the first
+        option is taken. A later call with the same `key` returns the same option.
+        """
         if key not in self._chosen:
             path = list(self._chosen.values())
             if len(path) < len(self._plan):
@@ -134,10 +142,13 @@ class Trial:
         return main.done() and not main.cancelled() and not isinstance(main.exception(), Exception)
 
     async def run(self) -> Mismatch | None:
-        """Make up answers for added requests until the code has reached all saved rows, or cannot reach them.
+        """Find out whether changed workflow code would still ask for all the steps that the run has saved.
+
+        The code may first wait for new steps, timers or signals, which have no saved result. The trial makes up their
+        results, until the code has asked for every saved step or cannot get there.
 
         Returns:
-            The mismatch that the trial has found, or None.
+            The conflict that the trial has found between the code and the saved steps, or None.
         """
         replay = self.replay
         await catch_up(replay)
@@ -162,18 +173,23 @@ class Trial:
         return mismatch
 
     def _next_to_answer(self) -> list[Request]:
-        """Return the pending steps, children and slots; if there are none, the wait or sleep that is due first."""
+        """Return the requests of the workflow's code for which the trial makes up results next.
+
+        These are all pending requests for a step, a child run or a slot in a queue. If there are none, return only the
+        wait or sleep that is due first. The timers of timeouts are never included.
+        """
         added = [request for request in self.replay.pending if request.target != LIMIT]
         with_work = [request for request in added if request.work is not None]
         return with_work or sorted(added, key=lambda request: request.due)[:1]
 
     def _find_past_round(self, visit_count: int) -> Mismatch | None:
-        """Return a mismatch if a step was added inside a loop, and would run for rounds that the run has finished.
+        """Return a mismatch if new code has added a step to a loop, and the step would run for past iterations too.
 
-        A loop shows as a branch that returns to a place in the code, with an added step in between.
+        The replay records a *visit* each time a task passes a place in the code. A loop is recognized when a task
+        visits the same place again. The added step is inside the loop if it comes between those two visits.
 
         Args:
-            visit_count: how many of the recorded visits came before the code last reached a saved row.
+            visit_count: how many visits to examine: those that came before the code last asked for a saved step.
         """
         visits = self.replay.maker.visits[:visit_count]
         # One line that runs both saved and added steps works through a list of them, so only their names can repeat.

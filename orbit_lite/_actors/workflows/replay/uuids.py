@@ -17,9 +17,12 @@ from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 
 class Uuids:
-    """Makes the repeatable uuids of one replay, and checks their counts against the saved rows.
+    """Makes the values of `ActorContext.uuid` for one replay of a workflow, so that every replay gets the same values.
 
-    The keys of all its dicts are names of branches.
+    A uuid is derived from the run, the task that asks for it, and the number of uuids that this task has made. Saved
+    steps record these numbers, so this class can also detect changed code that would get other uuids.
+
+    A task of the workflow is called a *branch*. The keys of all dicts in this class are names of branches.
     """
 
     def __init__(self, run: RunRow, rows: Sequence[StepRow], timeline: Timeline) -> None:
@@ -55,14 +58,26 @@ class Uuids:
         return UUID(bytes=sha256(seed.encode()).digest()[:16], version=4)
 
     def are_as_saved(self) -> bool:
-        """Return whether this replay agrees with the saved rows on how many uuids each task had made, and by when."""
+        """Return whether the replayed code has made as many uuids as the run's saved steps have recorded.
+
+        For each task, the steps record a count, and the position in the run at which the task had reached that count.
+        In this replay, the task must have made exactly that many uuids up to that position.
+        """
         return all(
             bisect_right(self._positions.get(branch, ()), position) == count
             for branch, (count, position) in self._saved.items()
         )
 
     def are_left_behind(self, row: StepRow, new_branch: str) -> bool:
-        """Return whether the task that saved `row` had made uuids which would change if it were now `new_branch`."""
+        """Return whether moving a saved step to another task of the workflow would change uuids that were already used.
+
+        A uuid depends on the name of the task that makes it. So this is true if the step's old task, or an ancestor of
+        that task, gets another name, and uuids had been made under the old name before the step.
+
+        Args:
+            row: the saved step.
+            new_branch: the name of the task that asks for the step in the new code.
+        """
         for old, new in zip(lineage(row.branch), lineage(new_branch), strict=False):
             if old != new and old in self._first_saved and self._first_saved[old] <= row.after:
                 return True

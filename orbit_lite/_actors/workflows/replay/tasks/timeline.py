@@ -10,7 +10,11 @@ from typing import NamedTuple
 
 
 class Cause(NamedTuple):
-    """The timing of an outcome that may be delivered late. Tasks use it to decide whether to defer a cancellation."""
+    """When an outcome, such as a step's result, arrived, and when the workflow's code got it, which may be later.
+
+    If the code reacts to the outcome by cancelling a task, these values decide whether the cancellation waits until
+    that task has finished its cleanup.
+    """
 
     #: The time at which it came.
     came: int
@@ -24,7 +28,11 @@ class Cause(NamedTuple):
 
 @dataclass(slots=True)
 class Timeline:
-    """The clock of one replay, and its position: how far the code has come through the run's outcomes."""
+    """The clock that a workflow's code sees during one replay, and how far the replay has come.
+
+    Progress is measured as a *position* in the run's saved outcomes, such as the results of its steps. Each outcome
+    that the code gets moves the clock and the position forward.
+    """
 
     #: The time that the code sees: when the run began, and then that of the last outcome.
     now: int
