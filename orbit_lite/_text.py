@@ -57,7 +57,8 @@ def decode(data: bytes, errors: str = "strict") -> str:
         errors: how to treat invalid UTF-8, as in `bytes.decode`.
 
     Raises:
-        ValueError: the encoding is wrong. The message can follow the file's name, and quotes none of its content.
+        ValueError: the encoding is wrong. The message, such as "is not UTF-8 in line 3: …", is meant to be appended to
+            the file's name. It quotes none of the file's content.
     """
     wide = _encoding(data)
     try:
@@ -98,10 +99,12 @@ def endpoints_in(text: str) -> list[str]:
 
 
 def path_of(written: str | Path) -> Path:
-    """Return the path that a person means: trimmed, and with the home folder for `~`.
+    """Clean up a path that a person has typed: strip the blanks around it, and expand `~` to the home folder.
 
-    A path that exists exactly as it is written stays so, because it may hold a node's data. Raises ValueError, whose
-    message can follow "must be".
+    If the path exists exactly as it was typed, it is returned unchanged, because a node's data may already be there.
+
+    Raises:
+        ValueError: the path is invalid. The message, such as "a path", is meant to be appended to "must be".
     """
     text = trim(str(written))
     if not text or "\0" in text:

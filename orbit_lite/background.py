@@ -170,10 +170,10 @@ def start_thread(
 
 
 def share_gil(owner: object, *, is_needed: bool) -> None:
-    """Shorten Python's thread switch interval while any owner needs that, and restore it afterwards.
+    """Record whether `owner` needs a short thread switch interval. Python's interval stays short while any owner does.
 
-    An event loop gives up the GIL at each system call, and then waits for a whole interval of each thread that
-    computes.
+    This keeps an event loop responsive beside CPU-bound threads. The loop releases the GIL at each system call. To get
+    the GIL back, it must wait a whole switch interval for each such thread.
     """
     with _sharing_lock:
         if is_needed:

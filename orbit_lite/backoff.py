@@ -46,10 +46,11 @@ FAILOVER = Backoff(0.1, 2.0, growth=2.0, low=0.5, high=1.0)
 class Redial:
     """Decides when to connect to an address again after a failure.
 
-    The delay between dials grows with each consecutive failure. A connection that ends within this delay counts as a
-    failure, too. Otherwise clients would flood a server that accepts connections and closes them at once.
+    The delay between attempts grows with each consecutive failure. An attempt also counts as failed if its connection
+    closes sooner than the current delay. Otherwise clients would flood a server that accepts connections and closes
+    them at once.
 
-    Times are monotonic seconds. Each argument `draw` is a random number from 0 to 1, for jitter.
+    Times are monotonic seconds. The methods' argument `draw` is a random number from 0 to 1, for jitter.
     """
 
     __slots__ = ("_backoff", "failures", "next_dial")
@@ -75,12 +76,12 @@ class Redial:
         self.failures = 0
 
     def ended(self, now: float, until: float, *, well: bool) -> None:
-        """Record that a connection takes no more calls.
+        """Record that a connection has stopped taking calls. If that happened too early, count it as a failed attempt.
 
         Args:
-            until: the time that `opened` returned for this connection.
-            well: whether the peer served calls on it and reported no error. That is a success, however short the
-                connection was.
+            until: the time until which the connection had to last, as `opened` has returned it.
+            well: whether the peer served calls on the connection and reported no error. If so, the attempt counts as a
+                success, however short the connection was.
         """
         if well or now >= until:
             self.lasted()

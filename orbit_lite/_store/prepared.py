@@ -41,7 +41,8 @@ class PreparedState:
         transaction: The id of the transaction.
         before: The actor's state if the transaction aborts.
         after: The actor's state if the transaction commits.
-        parts: How many rows store the rest of the change.
+        parts: The transaction may also change the actor's rows, scheduled calls and index keys. Those changes are
+            encoded, and saved in this many extra rows.
     """
 
     transaction: str
@@ -52,7 +53,7 @@ class PreparedState:
     def to_bytes(self) -> bytes:
         """Encode this prepared state as an actor's record, for `prepared_state` to decode.
 
-        If `parts` is 0, every release can read the result.
+        If `parts` is 0, it is left out of the encoding, so that all earlier releases can read the record.
         """
         items = [self.transaction, _text(self.before), _text(self.after)]
         return _PREFIX + json.dumps([*items, self.parts] if self.parts else items).encode()
@@ -70,19 +71,22 @@ def prepared_state(record: bytes | None) -> PreparedState | None:
 
 
 def committed_state(record: bytes | None) -> bytes | None:
-    """Return an actor's committed state from its record. For a prepared actor, that is the state before."""
+    """Return an actor's committed state from its record.
+
+    If the actor waits for the outcome of a two-phase commit, return its state from before that transaction.
+    """
     return record if (prepared := prepared_state(record)) is None else prepared.before
 
 
 def prepare(change: Change, transaction: str, before: bytes, keys_before: Sequence[IndexKey]) -> Change:
-    """Turn a change into its prepared form, which saves it for a two-phase commit without making it take effect.
+    """Return the change that prepares an actor for a two-phase commit: it saves `change`, but does not apply it yet.
 
     Args:
-        before: The actor's state before the change.
-        keys_before: The actor's index keys before the change.
+        before: The actor's state before `change`.
+        keys_before: The actor's index keys before `change`.
 
     Raises:
-        InvocationFailed: The change deletes the state, or is past a limit.
+        InvocationFailed: `change` deletes the state, or exceeds a limit such as the maximum size of a state.
     """
     if change.state is None:
         raise InvocationFailed.because("an operation of a two-phase commit cannot delete the state")
@@ -106,11 +110,12 @@ def prepare(change: Change, transaction: str, before: bytes, keys_before: Sequen
 
 
 def committed(actor: AddressableReference, claimed: Life, prepared: PreparedState, parts: Sequence[bytes]) -> Change:
-    """Return the change that commits a prepared actor: it applies the effects of the transaction's operations.
+    """Return the change that applies the effects which a two-phase commit has prepared in an actor.
 
     Args:
-        claimed: The actor's record, as its claim has returned it.
-        parts: The rows of the actor's space PREPARED.
+        claimed: The actor's record, with its current epoch and version.
+        parts: The values of the extra rows in which `prepare` has saved the effects on rows, scheduled calls and
+            indexes.
     """
     if len(parts) != prepared.parts:
         raise StorageError(f"a prepared actor has {len(parts)} of the {prepared.parts} parts of its change")
@@ -145,7 +150,7 @@ def _pack(change: Change) -> bytes:
 def _unpack(data: bytes, change: Change) -> Change:
     """Return `change` with the rows, scheduled calls and index keys that `_pack` has encoded in `data`.
 
-    The returned change also clears the row space PREPARED, in which `data` was saved.
+    The returned change also deletes the extra rows in which `data` was saved until the commit.
     """
     packed, calls, cancelled, keys = json.loads(data)
     spaces = {

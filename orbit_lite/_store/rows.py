@@ -94,10 +94,11 @@ class Rows:
     # ------------------------------------------------------------ changes
 
     def apply(self, change: Change, epoch: int) -> None:
-        """Apply a change's row operations to its actor's spaces.
+        """Apply the part of a change that writes or deletes its actor's rows.
 
         Args:
-            epoch: The actor's real epoch. It differs from the change's epoch if that is UNCLAIMED.
+            epoch: The actor's epoch. A change that creates its actor has only the placeholder UNCLAIMED as its own
+                epoch.
         """
         recent = self._layers.recent
         earlier = recent.spaces.get(change.stored_actor) or (self.spaces(change.stored_actor) if change.read else {})
@@ -135,7 +136,10 @@ class Rows:
         return tuple.__new__(StoredSpace, (space_id, size, floor, header if change.header is None else change.header))
 
     def write(self, space_id: bytes, rows: Mapping[bytes, bytes | None]) -> None:
-        """Write rows, or delete those whose value is None, without updating the space's row count."""
+        """Write rows into a row space (a named group of rows). A value of None deletes the row.
+
+        This does not update the count of rows that is stored for the space.
+        """
         if rows:
             recent = self._layers.recent
             recent.rows.setdefault(space_id, {}).update(rows)

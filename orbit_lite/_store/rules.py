@@ -65,13 +65,17 @@ _EPOCH: Final = b"\x08"
 class Head:
     """The store's metadata, which is saved with the records. The names of its fields are part of the file's format.
 
+    The store saves the results of calls and transactions for a while. They expire in groups: time is divided into
+    numbered periods, called spans, and all results of a span expire together.
+
     Attributes:
-        index: The index of the last applied entry.
+        index: The index of the last applied log entry.
         now_ms: The cluster's clock.
-        horizon: The results of entries up to this index may be forgotten.
-        spans: For each span of time, by its number, the index of its last entry.
+        horizon: The results of entries up to this index may have expired.
+        spans: For each span, by its number, the index of its last entry.
         last_number: The number of the newest scheduled call.
-        authors: For each journal that has written recently: the number, span and reply of its last entry.
+        authors: For each node's journal (its writer of log entries) that has written recently: the sequence number,
+            span and reply of its last entry.
         records: How many records there are.
         calls: How many scheduled calls there are.
         parked: How many scheduled calls are no longer retried.
@@ -129,7 +133,7 @@ class RecordsState(Layers):
     # ------------------------------------------------------------ look-ups
 
     def repeated(self, actor: str) -> list[Answer]:
-        """Return the saved results of the actor's calls that arrived more than once."""
+        """Return the saved results of the calls that the actor has received more than once, as after a retry."""
         for layer in (self.recent, self.before):
             if actor in layer.repeated:
                 answers = layer.repeated[actor]
@@ -139,7 +143,12 @@ class RecordsState(Layers):
         return [answer for answer in answers if self._is_kept(answer[0])]
 
     def result(self, call: str, actor: str = "", *, after: int = 0) -> Result | None:
-        """Return the kept result of an actor's call, or of a transaction, if it is from an entry after `after`."""
+        """Return the saved result of the call with the id `call`, or None if there is none or it has expired.
+
+        Args:
+            actor: The actor that was called. If it is empty, `call` is the id of a transaction.
+            after: Ignore results that were saved by the log entry with this index, or by an earlier entry.
+        """
         key = call, actor
         result = self.recent.results.get(key) or self.before.results.get(key)
         if result is None and after <= self.before.since:  # a look-up in the tables takes longer than a commit
@@ -160,9 +169,10 @@ class RecordsState(Layers):
         return self.tables.number(actor, name)
 
     def is_delivered(self, number: int, due_ms: int) -> bool:
-        """Return whether a scheduled call need not be made any more: it was answered, cancelled or replaced.
+        """Return whether the scheduled call `number`, due at `due_ms`, was already answered, cancelled or replaced.
 
-        Return False if this replica has yet to apply the entry that scheduled the call, or that moved it to `due_ms`.
+        This replica may lag behind the log, and not know yet that the call was scheduled for `due_ms`. The result is
+        then False.
         """
         stored = self.call(number)
         return number <= self.head.last_number if stored is None else stored[1].due_ms > due_ms
@@ -212,11 +222,14 @@ class RecordsState(Layers):
         return [stored[1] for number in there if (stored := self.call(number)) is not None]
 
     def parked(self, limit: int) -> list[StoredCall]:
-        """Return at most `limit` scheduled calls that are no longer retried, by number."""
+        """Return at most `limit` scheduled calls that are no longer retried, sorted by their numbers."""
         return self.calls_at(0, limit) if self.head.parked else []
 
     def calls_at(self, at_ms: int, limit: int) -> list[StoredCall]:
-        """Return the scheduled calls whose next attempt is at `at_ms`, by number. Parked calls have the time 0."""
+        """Return at most `limit` scheduled calls whose next attempt is at `at_ms`, sorted by their numbers.
+
+        An `at_ms` of 0 finds the calls that are no longer retried.
+        """
         changed = self.before.calls | self.recent.calls
         calls = [stored for stored in changed.values() if stored is not None and stored[1].at_ms == at_ms]
         calls += [
@@ -237,7 +250,8 @@ class RecordsState(Layers):
     def apply(self, index: int, entry: Entry) -> bytes:
         """Apply a log entry, and return its encoded reply.
 
-        In `entry.commits`, a placeholder for a large commit is replaced by the commit that its parts make up.
+        A large commit arrives in parts over several entries, and its last entry has only a placeholder for it. This
+        method joins the parts, and modifies `entry.commits`: the whole commit replaces the placeholder.
         """
         head = self.head
         head.index, self.first_due = index, 0 if entry.updates else math.inf
@@ -291,7 +305,10 @@ class RecordsState(Layers):
 
     @property
     def oldest_span(self) -> int:
-        """The number of the oldest span of time whose results are still kept."""
+        """The number of the oldest period (span) whose saved results of calls and transactions have not expired.
+
+        Time is divided into numbered periods of `SPAN_MS`, and all results of one period expire together.
+        """
         return self._span - _SPANS_KEPT
 
     def _is_kept(self, span: int) -> bool:
@@ -353,7 +370,7 @@ class RecordsState(Layers):
         return None
 
     def _has_answered(self, change: Change) -> bool:
-        """Return whether the actor already has a kept answer for any of the calls that this change answers."""
+        """Return whether any call whose result this change would save already has a saved result."""
         results = [self.result(call, change.stored_actor) for call in (*change.answers, *change.repeated)]
         return any(results)
 
@@ -361,7 +378,8 @@ class RecordsState(Layers):
         """Return why an attempt of a transaction cannot commit, or an empty string if it can.
 
         Args:
-            begun: The index of the entry up to which the attempt's coordinator knew the results.
+            begun: The log index at which the attempt began. A commit or an abort of the same transaction after that
+                index prevents the attempt from committing.
         """
         result = self.result(transaction, after=begun)
         if result is None:
@@ -433,7 +451,10 @@ class RecordsState(Layers):
         return Life(*record, repeated, spaces, unpack_index_keys(self.indexes.packed(actor)))
 
     def _abort(self, transaction: str) -> lite.TransactionOutcome:
-        """Abort all attempts of a transaction that have begun, unless one has committed."""
+        """Record that a transaction is aborted, so that no attempt of it that has already begun can commit.
+
+        If the transaction has already committed, change nothing. Return the outcome in either case.
+        """
         result = self.result(transaction)
         if result is not None and (text := result[2]) is not None:
             return lite.TransactionOutcome(is_committed=True, result=text)
@@ -450,7 +471,7 @@ class RecordsState(Layers):
             self.recent.calls[number] = self.recent.numbers.setdefault(actor, {})[call.name] = None
 
     def _answered(self, number: int, due_ms: int) -> None:
-        """Drop a scheduled call that was answered, or move it to its next time."""
+        """Delete a scheduled call that was answered. If the call repeats, move it to its next time instead."""
         if self.is_delivered(number, due_ms) or (stored := self.call(number)) is None:
             return
         actor, call = stored

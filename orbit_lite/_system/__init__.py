@@ -70,15 +70,16 @@ class _ForgivingSocket(socket.socket):
 
 
 def forgive_resets(connection: object) -> None:
-    """Let asyncio's default loop on Windows close a socket whose peer has reset the connection.
+    """On Windows, let asyncio close this socket cleanly even if the peer has reset the connection.
 
-    It calls `shutdown` first, which fails then. So it would log a traceback, and leave the socket open.
+    asyncio's default loop there calls `shutdown` before `close`, and `shutdown` fails after a reset. Without this
+    function, the loop would log a traceback, and leave the socket open.
     """
     if IS_WINDOWS and type(connection) is socket.socket:
         connection.__class__ = _ForgivingSocket
 
 
 def need_posix(refusal: str) -> None:
-    """Raise ConfigurationError with this text on Windows."""
+    """On Windows, raise ConfigurationError with the message `refusal`. On other systems, do nothing."""
     if IS_WINDOWS:
         raise ConfigurationError(refusal)

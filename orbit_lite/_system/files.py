@@ -43,7 +43,11 @@ class InUse(PermissionError):
 
 
 def patiently(action: Callable[[], _T]) -> _T:
-    """Return the result of an action on a file. On Windows, repeat it while it is refused. Raises InUse, OSError."""
+    """Call `action`, which accesses a file, and return its result.
+
+    On Windows, retry for a while after a PermissionError, because another program may have the file open. Raises InUse
+    if that error persists, and OSError for other failures.
+    """
     deadline = time.monotonic() + MAX_WAIT
     while True:
         try:
@@ -92,7 +96,10 @@ sync: Final[Callable[[int], None]] = sync_whole if sys.platform == "darwin" else
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Windows cannot open directories: there, NTFS's journal has the names."""
+    """Sync a directory, so that the creation, renaming or deletion of its files survives a crash.
+
+    This does nothing on Windows, which cannot open directories. There, NTFS records these changes in its journal.
+    """
     try:
         descriptor = os.open(path, os.O_RDONLY)
     except PermissionError:

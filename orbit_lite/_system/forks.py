@@ -22,9 +22,10 @@ def close_private(descriptor: int) -> None:
 
 
 def _let_go() -> None:
-    """In a forked child, redirect the private descriptors to the null device.
+    """In a forked child, redirect the descriptors that `keep_private` has registered to the null device.
 
-    Their numbers stay taken, because their owners may still close them.
+    They are not simply closed, because the code that opened them may still close them. By then, their numbers could
+    belong to other files.
     """
     if not _private:
         return

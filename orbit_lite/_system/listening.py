@@ -54,7 +54,7 @@ async def create_server(
 
 
 def set_backlog(server: asyncio.Server, backlog: int) -> None:
-    """Let the system queue so many connections for a server."""
+    """Set how many connections the system queues for a server until the server accepts them."""
     for bound in server.sockets:
         with bound.dup() as same:
             same.listen(backlog)

@@ -69,12 +69,15 @@ def _xor(left: bytes, right: bytes) -> bytes:
 
 
 def _double(byte: int) -> int:
-    """Multiply by x in AES's field (§4.2)."""
+    """Multiply a byte by 2 (the polynomial x) in AES's finite field GF(2^8) (FIPS 197 §4.2)."""
     return (byte << 1) ^ (0x11B * (byte >> 7))
 
 
 def _make_substitutions() -> bytes:
-    """Return the S-box: each byte's inverse in the field, and then an affine map (§5.1.1)."""
+    """Return AES's S-box, the table that substitutes bytes (FIPS 197 §5.1.1).
+
+    Each entry is an affine transformation of the byte's multiplicative inverse in GF(2^8).
+    """
     powers = [1]  # of x + 1, which generates the field
     while len(powers) < 255:
         powers.append(powers[-1] ^ _double(powers[-1]))
@@ -91,7 +94,7 @@ _SUBSTITUTIONS: Final = _make_substitutions()
 
 
 def _expand(key: bytes) -> list[bytes]:
-    """Return the key of each round (§5.2)."""
+    """Expand an AES key into one key for each round of the cipher (FIPS 197 §5.2)."""
     expanded = key
     constant = 1
     while len(expanded) < _BLOCK_BYTES * (_ROUNDS + 1):

@@ -64,7 +64,8 @@ def own_command() -> list[str]:
 def python_options() -> list[str]:
     """Return the command-line options that make a child interpreter behave like this interpreter.
 
-    They include `-P`, because the child gets its `sys.path` from this process.
+    They also include `-P`, which keeps Python from adding the current folder to `sys.path`. The child needs no such
+    entry, because this process passes its own `sys.path` to the child.
     """
     options = [f"-X{key}" if value is True else f"-X{key}={value}" for key, value in sys._xoptions.items()]
     options += [f"-W{option}" for option in sys.warnoptions]
@@ -108,9 +109,9 @@ if sys.platform == "win32":
     import msvcrt
 
     def _read_when_ready(descriptor: int) -> bytes:
-        """Read from a descriptor on Windows, and poll first until a pipe has data.
+        """Read from a descriptor on Windows. If it is a pipe, first poll until the pipe has data.
 
-        Waiting inside the read of a pipe would block each program that inherits the pipe.
+        A read that blocks on an empty pipe would also block each program that inherits the pipe.
         """
         with suppress(OSError):  # it has closed, or is no pipe
             while not _winapi.PeekNamedPipe(msvcrt.get_osfhandle(descriptor))[0]:
@@ -118,7 +119,7 @@ if sys.platform == "win32":
         return os.read(descriptor, 1024)
 
     def become(command: Sequence[str]) -> NoReturn:
-        """Run a program in the place of this one."""
+        """Run a program as a child process, and exit with its status. This replaces `exec`, which Windows lacks."""
         for number in (signal.SIGINT, signal.SIGBREAK):
             signal.signal(number, lambda *_: None)  # the console tells the child, too
         sys.exit(subprocess.call(command))  # noqa: S603
@@ -226,7 +227,7 @@ def usable_cores(cgroup: Path = Path("/sys/fs/cgroup")) -> int:
 
 
 def resident_bytes() -> int | None:
-    """Return the memory that this process uses, where the system has /proc."""
+    """Return this process's resident memory in bytes, or None on a system without /proc."""
     try:
         with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * mmap.PAGESIZE

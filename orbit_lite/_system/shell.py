@@ -30,7 +30,10 @@ def shell_line(words: Iterable[object]) -> str:
 
 
 def cmd_word(word: str) -> str:
-    """Return a word without line breaks, quoted for cmd.exe and for the C library that then splits the line."""
+    """Quote a command-line argument for cmd.exe. The argument must not contain line breaks.
+
+    The quoting also suits the started program's C library, which splits the command line into arguments.
+    """
     if _PLAIN.fullmatch(word):
         return word
     # cmd.exe expands %NAME% also within quotes. In %"NAME"%, the quotes belong to the name, which no variable has.

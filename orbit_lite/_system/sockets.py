@@ -27,9 +27,9 @@ if sys.platform == "linux":  # elsewhere, `shutdown` does not end a listener
 
 
 def hold_port(family: socket.AddressFamily, address: Any, *, reuse_port: bool) -> socket.socket:
-    """Reserve a port: return a listening socket for a server that starts later. Raises OSError.
+    """Reserve a port for a server that starts later, and return the listening socket. Raises OSError.
 
-    That server must get its socket from `take_over`.
+    When the server starts, pass this socket to `take_over`, and serve on the socket that it returns.
     """
     listener = socket.create_server(address, family=family, reuse_port=reuse_port)
     if reuse_port:
@@ -40,9 +40,9 @@ def hold_port(family: socket.AddressFamily, address: Any, *, reuse_port: bool) -
 def take_over(listener: socket.socket) -> socket.socket:
     """Return the socket on which to serve a port that `hold_port` has reserved: `listener` itself, or a replacement.
 
-    After a fork, any process may start the server, so each has kept the socket. A process that never serves would keep
-    the port open for good. So each process that starts the server opens its own socket, if the port can be shared, and
-    shuts down the inherited copies.
+    If the process has forked since, each process has a copy of `listener`. The copy in a process that never serves
+    would keep the port open after the server has stopped. So this function opens a new socket on the same port, and
+    shuts down `listener`, which also ends its copies. That is possible only if the port was reserved with `reuse_port`.
     """
     if listener not in _copied:
         return listener

@@ -43,10 +43,10 @@ def _has_roots() -> bool:
 
 
 def load_key(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
-    """Give a context its certificates and their unencrypted key, both PEM. Raises OSError.
+    """Load a certificate chain and its unencrypted key, both PEM, from memory into a TLS context. Raises OSError.
 
-    `ssl` reads them only from paths. These lead to pipes where that is possible. Otherwise they lead to temporary
-    files, where the key is encrypted under a password that never leaves memory.
+    `ssl` can load them only by path. So they are passed through pipes, if the system gives pipes a path. Otherwise they
+    are written to temporary files. In its file, the key is encrypted with a password that never leaves memory.
     """
     with ExitStack() as pipes:
         chain_path = pipes.enter_context(_piped(chain))

@@ -137,7 +137,10 @@ class Conductor:
         timeout: float,
         own: CommitOwn | None,
     ) -> None:
-        """Begin the transaction, and return when the commit is decided. See `TwoPhaseCommit.commit`."""
+        """Run a two-phase commit as its coordinator, and return once the decision is to commit.
+
+        `TwoPhaseCommit.commit` describes `timeout`, `own` and the errors.
+        """
         if len(self._runs) >= MAX_RUNS:
             raise OverloadedError(f"{MAX_RUNS} transactions are under way on this node")
         run = self._runs[begin.transaction.id] = _Run(begin, Coordinator(begin.participants))
@@ -210,9 +213,11 @@ class Conductor:
             run.settle(TransactionInDoubt(f"the node stopped while {run.begin.transaction} committed"))
 
     async def _resume(self, run: _Run) -> None:
-        """Decide an undecided transaction that was taken over: commit it if its marker record was written.
+        """Decide the outcome of a transaction whose previous coordinator left it undecided.
 
-        Otherwise abort it, because its votes were lost with its coordinator.
+        A transaction that changes this cluster's actors writes a marker record together with those changes. If that
+        record was written, commit the transaction. Otherwise abort it, because the votes were lost with the previous
+        coordinator.
         """
         marker = run.begin.marker
         if marker is not None and (await self._claim(marker)).version:
@@ -300,7 +305,7 @@ class Conductor:
     # ------------------------------------------------------------ participants
 
     async def _tell(self, run: _Run, participant: AddressableReference) -> None:
-        """Resend the transaction's state to a participant until it answers."""
+        """Send the current order (Prepare, Commit or Abort) to a participant repeatedly, until it answers."""
         state, failures, may_be_ready = run.core.state, 0, False
         while run.waits_for(participant, state):
             try:
@@ -345,9 +350,10 @@ class Conductor:
     # ------------------------------------------------------------ the marker of own changes
 
     async def _claim(self, marker: AddressableReference) -> Life:
-        """Claim and return the marker record, whose write decides the transaction's outcome.
+        """Begin a new epoch of a transaction's marker record, and return the record.
 
-        The claim makes any write to that record that is still in flight fail.
+        The transaction has committed if that record was written. A write that is still in flight has the old epoch, and
+        so fails from now on. The returned record therefore shows the final outcome.
         """
         records = self._records_or_fail()
         return await insist(lambda: records.claim(marker))

@@ -50,16 +50,17 @@ SWEEP = 2.0
 
 
 class TwoPhaseCommit:
-    """Runs transactions with participants outside the cluster's log: Orbit-RS peers, databases, other clusters.
+    """Runs two-phase commits with participants outside this cluster: Orbit-RS peers, databases, other clusters.
 
     It is the TransactionHandler for all messages of `OrbitTransactionService`.
 
     Args:
         log: The replicated log whose entries `machine` applies.
         is_alive: Returns whether a node of this cluster is up, as far as this node knows.
-        actors: Returns the resource for an actor of this cluster, or None.
-        check: If given, raises OrbitError for a transaction whose outcome nobody could report.
-        records: The records of this cluster's actors, for transactions that change those actors, too.
+        actors: Returns the `Resource` through which an actor of this cluster takes part, or None.
+        check: Is called before a participant prepares. It raises OrbitError if no coordinator could ever tell the
+            participant the outcome.
+        records: The saved records of this cluster's actors, for transactions that also change those actors.
     """
 
     def __init__(
@@ -87,7 +88,10 @@ class TwoPhaseCommit:
         self._participants = Participants(self._ledger, sender, self._find, self._tasks, check)
 
     def add(self, name: str, resource: Resource) -> None:
-        """Let a resource take part under this name, which is the actor type in operations. Add it on every node."""
+        """Register a resource, such as a database, so that it can take part in transactions. Call this on every node.
+
+        An operation addresses the resource by using `name` as the type of its target actor.
+        """
         if name in self._resources:
             raise ConfigurationError(f"there is a resource {name!r} already")
         self._resources[name] = resource
@@ -101,12 +105,15 @@ class TwoPhaseCommit:
     async def commit(
         self, operations: Sequence[TransactionOperation], *, timeout: Duration = 30.0, own: CommitOwn | None = None
     ) -> None:
-        """Carry out all operations or none, and return when that is decided. Participants may still be working.
+        """Carry out all operations or none, and return once the decision is to commit.
+
+        Participants may still be applying the commit when this returns.
 
         Args:
             timeout: Seconds in which all participants must vote.
-            own: Commits the changes of this cluster's actors and the change that it is given, in one entry of the log.
-                It is called when all participants are ready, and its success decides the outcome.
+            own: A callback for a transaction that also changes this cluster's actors. It is called when all
+                participants have voted YES, and gets one extra change as its argument. It must commit that change and
+                the actors' changes in one log entry. The whole transaction commits if, and only if, that entry does.
 
         Raises:
             TransactionAborted: Nothing has changed.

@@ -21,8 +21,9 @@ class Begin:
     """The log entry by which a coordinator of this cluster begins a transaction.
 
     Attributes:
-        marker: The actor record that is written together with the transaction's changes to this cluster's actors. That
-            write decides the outcome. None if the transaction changes no actors of this cluster.
+        marker: Names a record that exists only for this transaction. It is written atomically with the transaction's
+            changes to this cluster's actors, and the transaction has committed if it was written. None if the
+            transaction changes no actors of this cluster.
     """
 
     transaction: TransactionId
@@ -32,10 +33,10 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Decide:
-    """The log entry that decides the outcome of a transaction that has begun.
+    """The log entry that decides whether a transaction commits or aborts.
 
     Attributes:
-        id: The transaction's id, without its coordinator.
+        id: The string `TransactionId.id`, which does not include the coordinator's name.
     """
 
     id: str

@@ -45,12 +45,13 @@ _LOOK, _LONGEST_LOOK = 0.05, 1.0
 
 
 class HoldingJournal(Journal):
-    """A journal that lets no actor be activated while a two-phase commit has prepared it.
+    """A journal that delays the activation of an actor while the actor waits for the outcome of a two-phase commit.
 
     Args:
-        is_in_doubt: Returns whether the transaction of this name, which has prepared an actor, is open in the log.
-        catch_up: Waits until this node has applied that log. None if a claim goes through the same log, and so catches
-            up by itself.
+        is_in_doubt: Takes the transaction name that is saved in such an actor's record. Returns whether the log of
+            two-phase commits still lists the actor as waiting.
+        catch_up: Waits until this node is up to date with that log. Pass None if the journal writes to the same log:
+            then activating an actor already brings the node up to date.
     """
 
     def __init__(
@@ -81,7 +82,7 @@ class HoldingJournal(Journal):
             await self._wait(actor, claimed, prepared.transaction)
 
     async def _wait(self, actor: AddressableReference, claimed: Life, transaction: str) -> None:
-        """Wait until the transaction has ended, or the actor's record has changed."""
+        """Wait until the actor's two-phase commit has ended, or the actor's record has a new version."""
         name, pause = actor_to_text(actor), _LOOK
         while self._is_in_doubt(transaction):
             record = await self._store.read(lambda state: state.record(name))
@@ -136,7 +137,10 @@ class ActorResource:
         self._records = records
 
     async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:
-        """Call the method of each operation, and let the actor wait for the outcome."""
+        """Call the actor's method for each operation, and save the effects without making them visible.
+
+        The actor then takes no other calls until `commit` or `abort`.
+        """
         steps: Json = [[operation.operation_type, operation.operation_data] for operation in operations]
         try:
             await self._caller.invoke(self._actor, PREPARE, [transaction, steps])
@@ -180,7 +184,10 @@ def connect_two_phase(
         return ActorResource(actor, actors, records) if is_hosted else None
 
     async def check(transaction: TransactionId) -> None:
-        """Raise OrbitError if the coordinator does not know this transaction, which would block an actor forever."""
+        """Raise OrbitError if the coordinator is unknown, or is a member that has not begun this transaction.
+
+        An actor that prepared for such a transaction would wait forever for the outcome.
+        """
         coordinator = transaction.coordinator
         await directory.resolve_node(coordinator)
         if is_member(coordinator):
@@ -189,10 +196,11 @@ def connect_two_phase(
                 raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
 
     def agreed_actor(actor: AddressableReference) -> AddressableReference:
-        """Return the actor reference that all members agree on: with a string key, while any member ignores key kinds.
+        """Return `actor`, but with its key as a string if that is needed for members that still run an old release.
 
-        Otherwise return `actor` unchanged. For a resent Prepare, release 0.4.0 would prepare the actor "7" beside the
-        actor 7, and its state machine would fail when both end.
+        Releases up to 0.4.0 read each key in a two-phase commit as a string. Suppose that this node prepares the actor
+        with the integer key 7, and the Prepare message is resent to such a member. That member would also prepare the
+        actor "7". Its state machine would then fail when both actors finish the transaction.
         """
         if isinstance(actor.key, StringKey) or actors.registry._declared_kind(actor.addressable_type) is not None:
             return actor

@@ -45,10 +45,16 @@ class Ledger:
         self._log = log
 
     async def write(self, entry: Entry) -> Entry:
-        """Write an entry durably, and return the entry in effect: this entry, an earlier rival, or `Refused`.
+        """Write an entry to the log durably, and return once this node has applied it.
 
-        This node has applied the entry by then. If an entry is written twice, the second has no effect. Raises
-        OrbitError only if the log can never take the entry, for example because it is too large.
+        Writing the same entry again has no further effect.
+
+        Returns:
+            The entry that is in effect. That is `entry` itself, or a conflicting entry that was written first, such as
+            the opposite decision. It is `Refused` if the state machine has refused `entry`.
+
+        Raises:
+            OrbitError: The log can never take the entry, for example because it is too large.
         """
         data = encode(entry)
         return decode(await insist(lambda: self._log.propose(DECISIONS, data)))

@@ -106,12 +106,12 @@ class DecisionMachine:
         return [hold for member in members if (hold := self._held.get((transaction, member))) is not None]
 
     def namesake(self, transaction: str, participant: AddressableReference) -> AddressableReference | None:
-        """Return the transaction's participant of the same type whose key has the same text, such as 7 for "7".
+        """Find the participant of a transaction that equals `participant` if keys are compared as text, like 7 and "7".
 
-        A participant that still waits for the outcome is preferred. Return None if there is no such participant.
+        Return None if there is none. If there are several, prefer one that still waits for the outcome.
 
         Args:
-            participant: An actor whose key `is_ambiguous`.
+            participant: An actor whose key's text could stand for more than one kind of key.
         """
         text = str(participant.key)
         found = None
@@ -164,8 +164,9 @@ class DecisionMachine:
     def answer(self, transaction: TransactionId, node_id: NodeId) -> StateType | None:
         """Return the state to report to a participant that asks for the outcome; None if this cluster cannot know it.
 
-        An unknown transaction that this cluster has coordinated counts as aborted, even if participants of this cluster
-        wait for it: none of its participants may commit.
+        If the transaction's coordinator belongs to this cluster, but the log has no record that the transaction began,
+        the answer is ABORTED. No participant may commit such a transaction. So that is the answer even if participants
+        in this cluster have prepared for it.
 
         Args:
             node_id: The node that is asked.
@@ -180,9 +181,10 @@ class DecisionMachine:
     # ------------------------------------------------------------ updates
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply a log entry, and return the encoded entry in effect: this entry, an earlier rival, or `Refused`.
+        """Apply a log entry, and return the encoded entry that is now in effect. It never raises.
 
-        It never raises.
+        That is the given entry, or a conflicting entry that was applied first, such as the opposite decision. If the
+        given entry is refused, it is a `Refused`.
         """
         try:
             entry = decode(data)
@@ -232,9 +234,11 @@ class DecisionMachine:
         return self._begun.setdefault(id, entry)
 
     def _hold(self, entry: Hold, size: int) -> Entry:
-        """Record that a participant joins a transaction.
+        """Record that a participant joins a transaction, and return the reply to that log entry.
 
-        Return the `Hold` in effect without its operations, or `Close` if the participant has ended, or `Refused`.
+        Returns:
+            The participant's first `Hold` entry, without its operations. If the participant has already finished the
+            transaction, a `Close` instead. If too many participants are waiting, a `Refused`.
         """
         branch = entry.transaction.id, entry.participant
         match self.branch(entry.transaction, entry.participant):
@@ -275,7 +279,10 @@ class DecisionMachine:
     # ------------------------------------------------------------ snapshots
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the whole state in pieces, which may be made in another thread; equal states give equal bytes."""
+        """Capture the current state, and return an iterator that encodes it in pieces.
+
+        Another thread may consume the iterator. Equal states give equal bytes.
+        """
         rows: dict[str, tuple[Any, ...]] = {
             "begun": tuple(self._begun.values()),
             "decided": tuple(self._decided.values()),

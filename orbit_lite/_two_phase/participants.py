@@ -151,7 +151,10 @@ class Participants:
             await self._carry_out(Order.COMMIT if isinstance(message, Commit) else Order.ABORT, task)
 
     async def learn(self, message: StatusResponse, sender: NodeId) -> None:
-        """Apply the outcome that a coordinator reports. Raises OrbitError if it must be resent."""
+        """Commit or abort this cluster's participants, according to a coordinator's answer to a status request.
+
+        Raises OrbitError if a participant has failed to do so. The coordinator's answer is then needed again.
+        """
         if (order := _ORDERS.get(message.state.type)) is None:
             return
         tasks = []
@@ -197,10 +200,11 @@ class Participants:
         await self._follow(state, order, task)
 
     async def _keep_participant(self, task: _Task) -> None:
-        """Redirect a coordinator's order to the actor that the transaction's earlier orders have reached.
+        """Set `task.participant` to the actor that received the earlier orders of the same transaction.
 
-        Orders name an actor's key as text, so "7" may mean the integer or the string. An upgrade of either cluster, or
-        a newly declared kind of key, can change that meaning while a transaction is open.
+        A coordinator's orders (prepare, commit, abort) name an actor's key as text. So "7" may mean the integer or the
+        string, which are different actors. The meaning can change while a transaction is open: when either cluster is
+        upgraded, or when the actor type begins to declare its kind of key.
         """
         machine = self.ledger.machine
         transaction = task.transaction.id
@@ -222,9 +226,10 @@ class Participants:
                 return
 
     async def _do(self, duty: Duty, state: BranchState, task: _Task) -> tuple[BranchState, Order] | None:
-        """Perform one step (duty) of a coordinator's order.
+        """Perform one of the steps that carry out a coordinator's order (prepare, commit or abort).
 
-        Return None to go on with the next step, or the (state, order) whose steps replace the remaining steps.
+        Return None if the caller is to go on with the next step. Otherwise return a new (state, order). The caller must
+        then drop the remaining steps, and perform the steps for that pair instead.
         """
         branch = task.transaction.id, task.participant
         match duty:
@@ -342,7 +347,7 @@ class Participants:
             )
 
     async def close(self) -> None:
-        """Stop all work. The log knows what is left to do."""
+        """Cancel all running work. The unfinished transactions stay in the log, and can be finished later."""
         self._is_closed = True
         work = list(self._working.values())
         for task in work:

@@ -13,14 +13,17 @@ __all__ = ["Resource", "TransactionLog"]
 class Resource(Protocol):
     """Something that can take part in a two-phase commit: a database, or the actors of a type.
 
-    The argument `transaction` is a unique name of at most 38 letters, digits and '-', and is the same in all three
-    methods. Each call may be repeated, even on another node after a crash. A repeated call must have no further effect.
+    `prepare`, `commit` and `abort` get the same argument `transaction`. It is a unique name of at most 38 characters,
+    which are letters, digits and '-'.
+
+    The methods must be idempotent: each call may be repeated, even on another node after a crash.
     """
 
     async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:
-        """Carry out the operations so that nobody sees them yet. Return when `commit` cannot fail even after a crash.
+        """Carry out the operations, but keep their effects invisible until `commit`.
 
-        Raise an exception to refuse; `abort` follows.
+        Return only when a later `commit` is certain to succeed, even after a crash. To vote against the transaction,
+        raise an exception. `abort` is then called.
         """
         ...
 
@@ -34,7 +37,7 @@ class Resource(Protocol):
 
 
 class TransactionLog(Protocol):
-    """The replicated log, such as `RaftConsensus`."""
+    """The interface that two-phase commit needs from the cluster's replicated log. `RaftConsensus` implements it."""
 
     async def propose(self, machine: str, data: bytes) -> bytes: ...
 

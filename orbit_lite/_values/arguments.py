@@ -191,7 +191,10 @@ def render_named(args: Sequence[Json], names: Names) -> str:
 
 
 def size_without_names(text: str) -> int:
-    """Return the bytes of a call's saved arguments, without the added argument names, which count towards no limit."""
+    """Return the size in bytes of a call's saved arguments, for checking against size limits.
+
+    The saved text may also record the arguments' names. They are not counted.
+    """
     names = re.search(_NAMES_IN_TEXT, text)
     added = 0 if names is None else len(names[0].encode()) + len('{"value":,]"}')
     return len(text.encode()) - added

@@ -37,12 +37,12 @@ ARGUMENT, RESULT, STATE = Use
 
 
 class Gap(NamedTuple):
-    """How the fields of a JSON object differ from the fields of the class that has read it.
+    """The differences between the fields of a JSON object and the fields of the class into which it was loaded.
 
     Attributes:
         cls: The name of the class.
-        unknown: The fields that the object has and the class does not know.
-        missing: The fields that the object lacks, and that took their defaults.
+        unknown: The fields that the JSON object has, and the class does not.
+        missing: The fields that the JSON object lacks, and that were set to their defaults.
     """
 
     cls: str
@@ -51,26 +51,33 @@ class Gap(NamedTuple):
 
 
 class Run:
-    """The options and findings of one conversion of a value to or from JSON. Every converter receives it.
+    """The context of one conversion of a value to or from JSON. Every converter receives it.
+
+    It holds the conversion's options, and collects what the converters notice about the value.
 
     Attributes:
-        is_verbatim: Objects get exactly the fields that were written, even if their constructor changes them.
-        is_forced: Objects get those fields even if their constructor refuses them.
-        unknown: For each object of a state, by its `id`: the object, and the fields that its class does not know.
-        seen: The ids in `unknown` whose objects this run has written.
-        has_notes: The JSON may have notes, which keep details such as a time zone.
-        has_generated: Reading has used a default that differs from one run of the program to the next.
-        stamp: The stamp of a saved value (see `changes.stamps`), or None if the value is only sent.
-        gaps: How the objects that were read differ from their classes.
+        is_verbatim: Loaded objects get exactly the field values in the JSON, even if their constructor changes them.
+        is_forced: Loaded objects get those values even if their constructor refuses them.
+        unknown: For each object of an actor's state, by its `id`: the object, and the saved fields that its class
+            lacks.
+        seen: The ids in `unknown` whose objects this conversion has written.
+        has_notes: The JSON may have notes attached, which keep details such as a time zone.
+        has_generated: Loading has used a default that differs from one run of the program to the next.
+        stamp: The record of which classes wrote a saved value (see `changes.stamps`), or None if the value is only
+            sent.
+        gaps: The unknown and missing fields of the JSON objects that were loaded.
         doubts: Descriptions of what may have been misread.
-        state: The JSON of the state that is being read.
-        upgraded: The JSON object that has already had its own upgrades.
-        as_saved: Once an upgrade has run: the JSON objects from before it, by their `id`, each with its text.
-        is_checking: Reading refuses a value that violates a constraint, unless it is among the `violations`.
-            Otherwise reading accepts the value and adds it to the `violations`.
-        is_read_back: The value is read only to check that it comes back equal.
-        is_new: The value is a caller's JSON that is about to be saved, so no change of its class excuses a misfit.
-        keeps_notes: The value is the result of a step, which keeps time zones and deque bounds as an argument does.
+        state: The JSON of the actor's state that is being loaded.
+        upgraded: The JSON object to which its class's upgrade functions have already been applied.
+        as_saved: The JSON objects as they were before an upgrade function ran, by their `id`, each with its text. None
+            if no upgrade function has run.
+        is_checking: If true, loading refuses a value that violates a constraint, unless `violations` already lists it.
+            If false, loading accepts the value and adds it to `violations`.
+        is_read_back: The value was just written, and is loaded only to check that it comes back equal.
+        is_new: The JSON comes from a caller and is about to be saved. It must fit the current class, not an earlier
+            one.
+        keeps_notes: The value is the result of a workflow step. Like an argument, it keeps time zones and deques'
+            `maxlen`.
     """
 
     stamp: str | None = None
@@ -111,9 +118,10 @@ class Run:
         return self.is_saved and not self.is_new
 
     def loss(self) -> str:
-        """Describe an object that lost a field while another field took its default, as happens after a rename.
+        """Return an error message if a field of a loaded object seems to have been renamed, or else an empty string.
 
-        Return an empty string if no such object was read.
+        A rename is suspected if the same JSON object has a field that its class lacks, and lacks a field that its class
+        has.
         """
         for cls, unknown, missing in self.gaps:
             if unknown and missing:
@@ -141,14 +149,15 @@ Load = Callable[[Any, Run], Any]
 
 
 class Trial(NamedTuple):
-    """A tentative reading of a JSON value, which a caller can compare with other readings before it accepts one.
+    """The outcome of one attempt to convert a JSON value to Python. A caller can compare attempts, and `accept` one.
 
-    It records its findings in a copy of the conversion's context (`Run`).
+    The attempt works on a copy of the conversion's context (`Run`). So what it records there, such as unknown or
+    missing fields, has no effect until the attempt is accepted.
 
     Attributes:
         value: The JSON value.
-        run: The copy, with the findings of this reading.
-        made: The Python value, if the reading succeeded.
+        run: The attempt's copy of the context.
+        made: The Python value, if the attempt succeeded.
         error: The error, if it failed.
     """
 
@@ -174,18 +183,18 @@ class Trial(NamedTuple):
 
     @property
     def strays(self) -> float:
-        """The number of fields in the value that its classes do not know; infinite if the reading failed."""
+        """How many fields of the JSON value are unknown to the classes that loaded it; infinite if loading failed."""
         return math.inf if self.error else sum(len(gap.unknown) for gap in self.run.gaps)
 
     @property
     def distance(self) -> float:
-        """How badly the value fits: the number of unknown fields plus the number of fields that took defaults."""
+        """How badly the JSON value fits the classes that loaded it: the number of its unknown and missing fields."""
         return self.strays + sum(len(gap.missing) for gap in self.run.gaps)
 
     def accept(self, run: Run) -> Any:
-        """Accept this tentative reading: add its findings to the context `run`, and return its value.
+        """Return the Python value that this attempt to load JSON has made, or raise the attempt's error.
 
-        If the reading has failed, raise its error.
+        What the attempt has recorded, such as unknown or missing fields, is added to the conversion's context `run`.
         """
         if self.error:
             raise copy(self.error) from self.error.__cause__  # callers add their places to it

@@ -34,13 +34,16 @@ _LONGEST_STAMP = 500
 
 @dataclass(frozen=True, slots=True)
 class Conversion:
-    """The functions that write the values of a whole annotation as JSON and read them, also after a class has changed.
+    """The functions that convert the values of one annotation to JSON and back.
+
+    `load` also reads JSON that earlier versions of the annotation's classes have written.
 
     Attributes:
-        has_hooks: Reading runs the user's code, such as a validator. Only then can a written value fail to come back.
-        stamp: Returns the stamp to save beside a value, which records the classes that wrote it.
+        has_hooks: Whether loading runs the user's code, such as a validator. If not, a written value always loads
+            equal.
+        stamp: Returns the stamp to save beside a value. A stamp records which classes wrote the value.
         owners: The upgrade functions of each class in the annotation.
-        is_exact: Whether the check from `plain_of` covers everything that a value must satisfy.
+        is_exact: Whether the quick type check from `plain_of` is enough to validate a value.
     """
 
     dump: Callable[[Any, Run], Any]
@@ -55,8 +58,10 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
     """Build the functions that convert the values of an annotation to JSON and back.
 
     Args:
-        kind: Where the values are saved. States and the items of collections count their own upgrades, and a state
-            never becomes a member of a union. So their stamps leave those facts out.
+        kind: What is saved: an actor's "state", an "item" of a collection, or any other "value". This decides what goes
+            into the stamp, the record of which classes wrote a value. States and items store their number of upgrades
+            elsewhere, so their stamps omit it. A state's stamp also omits the state's own type, which would only matter
+            if that type could become a member of a union.
 
     Raises:
         ConfigurationError: JSON cannot carry the annotation's values.
@@ -99,9 +104,10 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
         return may_have_tag or any(any(table.values()) for table in owners)
 
     def load(value: Any, run: Run) -> Any:
-        """Read a value with the fast converter, and fall back to the converter that adapts values of earlier classes.
+        """Convert JSON to a value, also if an earlier version of its classes wrote the JSON.
 
-        Most values were written by today's classes, so they never pay for the fallback.
+        Most values were written by the current classes, and a fast converter reads them. The slower converter, which
+        adapts old values, is only a fallback.
         """
         try:
             if is_unchanged(run):
@@ -130,11 +136,13 @@ class Builder:
         is_adapting: The converters also read values that earlier versions of the classes wrote.
         has_hooks: Reading runs the user's code, such as a validator.
         owners: The upgrade functions of each class that was found.
-        is_exact: The check from `plain_of` covers everything that a value must satisfy.
+        is_exact: The quick type check from `plain_of` is enough to validate a value.
         field: The name of the field whose converter is being built.
-        words: The digests of fields and their types that make up a stamp, each with its depth.
-        tagged: The words whose values carry a union's tag in their JSON.
-        is_mixed: Some union has members with a tag and members without.
+        words: A short hash of each field and its type, mapped to the field's nesting depth. These hashes make up the
+            stamp, the record of which classes wrote a value.
+        tagged: The hashes in `words` whose values are written with a tag, as in `{"Order": …}`, since they are in a
+            union.
+        is_mixed: Some union has members with such a tag and members without.
     """
 
     def __init__(self, *, is_adapting: bool = False) -> None:
@@ -327,7 +335,10 @@ class Builder:
 
 
 def _with_default(hint: Any, field: Field) -> Any:
-    """Return the annotation, with the field's default added if it is a `Literal`: `status: Literal["a"] = None`."""
+    """If the annotation is a `Literal`, return it with the field's default as a further allowed value.
+
+    So `status: Literal["a"] = None` also accepts None. Other annotations are returned unchanged.
+    """
     is_literal = get_origin(hint) is Literal and type(field.default) in SCALARS
     return Literal[(*get_args(hint), field.default)] if is_literal else hint
 

@@ -135,7 +135,8 @@ def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
 def check_excused(error: Exception, cls: type, fields: Sequence[Field], loaded: Container[str], run: Run) -> None:
     """Raise a Misfit for an exception from a class's constructor, unless the exception may be ignored.
 
-    It may be ignored if `run.is_forced`, or if it only lists violated constraints that a saved value may keep.
+    Any exception is ignored if `run.is_forced`. Otherwise only pydantic's errors about field constraints can be
+    ignored, and only for a value that was saved earlier: the class may have gained the constraint since.
 
     Args:
         loaded: The names of the fields that the value has, and that fit their types.
@@ -157,9 +158,10 @@ def _misfit_for(first: Mapping[str, Any], fields: Sequence[Field]) -> Misfit:
 
 
 def set_fields(made: object, fields: Sequence[Field], given: Mapping[str, Any], run: Run) -> None:
-    """Assign the loaded fields that the constructor does not take to the new object `made`.
+    """Set fields of the newly constructed object `made` to their loaded values in `given`.
 
-    If `run.is_verbatim` or `run.is_forced`, also restore the fields that the constructor has changed.
+    Normally this sets only the fields that the constructor does not take. If `run.is_verbatim` or `run.is_forced`, it
+    also resets the fields whose values the constructor has changed.
     """
     for field in fields:
         if field.name in given and (field.keyword is None or run.is_verbatim or run.is_forced):

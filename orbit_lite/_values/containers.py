@@ -116,7 +116,8 @@ def of_map(annotation: Any, usual: type, keys: Converter, values: Converter, *, 
 
     Args:
         usual: The class that reading creates.
-        like: The field's default, which tells the class and the factory of a map that was saved without a note.
+        like: The field's default value. If a saved map does not record its class or its `default_factory`, they are
+            taken from this value.
     """
     factories = _Factories(values, like.default_factory if type(like) is defaultdict else None)
     unnoted = type(like) if usual is dict and type(like) in MAPS else usual
@@ -180,9 +181,10 @@ def _place(key: object) -> str:
 
 
 def _dump_key(keys: Converter, key: Any, run: Run, note: dict[str, Any]) -> str:
-    """Return a map's key as the name of a JSON member, such as "5" for 5.
+    """Convert a map's key to the string that JSON objects need as a key, such as "5" for the integer 5.
 
-    A string needs no extra quotes, unless it could be read as the JSON of another key.
+    A string key is normally used as it is. But if it looks like the JSON of another possible key, it is put in quotes.
+    So in a `dict[int | str, …]`, the keys 5 and "5" stay distinct.
     """
     if keys is ANY:
         if not isinstance(key, str):
@@ -210,9 +212,10 @@ def _load_key(keys: Converter, name: str, run: Run, note: dict[str, Any]) -> Any
 
 
 def _as_json(keys: Converter, text: str, notes: list[Any], run: Run) -> tuple[Any, ...]:
-    """Parse a JSON object's key as JSON text, and convert it to a key of the Python mapping.
+    """Try to read a JSON object's key as JSON text, as when "5" stands for the integer 5.
 
-    Return `(key,)`, or `()` if the text is not the JSON of such a key.
+    Return the Python key in a tuple of one item. Return an empty tuple if `text` is not JSON, or does not fit the type
+    of the map's keys.
     """
     try:
         parsed = parse_strictly(text)
@@ -228,11 +231,14 @@ def _as_json(keys: Converter, text: str, notes: list[Any], run: Run) -> tuple[An
 
 @dataclass(frozen=True, slots=True)
 class _Sample:
-    """A defaultdict's factory that makes each value by loading the same saved JSON.
+    """The `default_factory` of a defaultdict that was loaded from storage.
+
+    The original factory could not be saved, so one value that it made was saved instead. Each call loads a fresh copy
+    of that value.
 
     Attributes:
         values: The converter of the defaultdict's values.
-        written: The JSON, and its notes.
+        written: The JSON of the saved value, and its notes (details that JSON lacks, such as a time zone).
     """
 
     values: Converter
@@ -248,22 +254,25 @@ class _Sample:
 
 @dataclass(frozen=True, slots=True)
 class _Factories:
-    """Saves a defaultdict's factory as a description, and finds the factory again, since a record holds no code.
+    """Converts a defaultdict's `default_factory` to a JSON description and back, because code cannot be saved.
 
     Attributes:
         values: The converter of the defaultdict's values.
-        default: The factory of the defaultdict that is the field's default.
+        default: If the field's default is a defaultdict, its factory.
     """
 
     values: Converter
     default: Any
 
     def describe(self, factory: Any, run: Run) -> Any:
-        """Return the JSON that stands for a factory.
+        """Return the JSON that is saved in place of a defaultdict's factory.
 
         Returns:
-            None for no factory, "type" for the class of the values, and "default" for the factory of the field's
-            default. For any other factory, the value that it always makes, with that value's notes.
+            - None if there is no factory.
+            - "type" if the factory is the class of the values, as in `defaultdict(list)`.
+            - "default" if the field's default has the same factory.
+            - Otherwise a pair: the JSON of the value that the factory makes, and that value's notes (details such as a
+              time zone).
         """
         if factory is None:
             return None

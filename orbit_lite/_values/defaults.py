@@ -97,7 +97,10 @@ def _assignments(module: Any) -> dict[tuple[str, str], list[ast.expr]]:
 
 
 def _makers(value: Any) -> Iterator[str]:
-    """Yield the names that source code may use to write this value as a literal, such as `Decimal` or `Color.RED`."""
+    """Yield the names of the classes and enum members that appear when this value is written out in source code.
+
+    For example, `(Decimal("1"), Color.RED)` yields "Decimal" and "Color.RED" among its names.
+    """
     cls: type = type(value)
     if not computed_fields(cls):
         yield f"{cls.__name__}.{value.name}" if isinstance(value, Enum) else cls.__name__
@@ -130,9 +133,10 @@ def _has_fields(cls: type) -> bool:
 
 
 def is_self_contained(factory: Any) -> bool:
-    """Return whether a defaultdict's factory uses only plain data, so that a sample value can be saved in its place.
+    """Return whether a defaultdict's factory depends only on plain data, and not on things such as a clock or a file.
 
-    A record holds no code, so a state with any other factory is refused.
+    Code cannot be saved with an actor's state. For such a factory, one value that it makes is saved instead. A state
+    with any other factory is refused.
     """
     waiting, seen = [factory], set()
     for thing in waiting:

@@ -120,7 +120,10 @@ def users_function(member: Any) -> Callable[..., Any] | None:
 
 
 def annotations_of(cls: type) -> dict[str, Any]:
-    """Return the class's own annotations. Since Python 3.14 they are evaluated on demand, and not in its `__dict__`."""
+    """Return the annotations of a class, without those that it inherits.
+
+    Since Python 3.14, annotations are evaluated on demand, and can no longer be read from the class's `__dict__`.
+    """
     if sys.version_info >= (3, 14):
         import annotationlib  # noqa: PLC0415
 
@@ -131,7 +134,8 @@ def annotations_of(cls: type) -> dict[str, Any]:
 def hint_of(annotation: Any, name: str, otherwise: Any = Any, *, include_extras: bool = False) -> Any:
     """Return the annotation of one attribute of a class, with the class's type arguments filled in.
 
-    The class's other annotations may name what only type checkers see. Raises ConfigurationError.
+    Only this one annotation is evaluated, because the others may use names that are imported only under
+    `TYPE_CHECKING`. Raises ConfigurationError if this annotation uses an undefined name.
     """
     for base, arguments in _bases(annotation):
         if name in (own := annotations_of(base)):

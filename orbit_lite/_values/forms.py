@@ -27,13 +27,13 @@ __all__ = ["Form", "form_of", "result_form"]
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """Converts arguments and results with one annotation to JSON and back.
+    """Converts the values of one annotation to JSON and back, as arguments or results of calls.
 
-    An argument counts as input, so the constructors and validators of its classes may change or refuse it. A result
-    arrives exactly as it was returned.
+    When an argument is loaded, the constructors and validators of its classes may change or refuse it. A result is
+    loaded with exactly the field values that the method returned.
 
     Attributes:
-        plain: The check for values that are JSON as they are, or None if the values need converting.
+        plain: If the values are already JSON and need no converting, the check of their types. Otherwise None.
     """
 
     plain: Plain | None
@@ -76,8 +76,10 @@ class Form:
         """Convert JSON to a value.
 
         Args:
-            stamp: The stamp of a saved value. With a stamp, the value is refused if today's class would misread it.
-            is_new: The JSON comes from a caller and is about to be saved, so no change of its class excuses a misfit.
+            stamp: For a saved value, the record of which classes wrote it. With a stamp, the value is refused if the
+                current class would misread it.
+            is_new: The JSON comes from a caller and is about to be saved. So it must fit the current class, not an
+                earlier one.
 
         Raises:
             SerializationError: The JSON does not fit. The message begins with `name`.
@@ -106,9 +108,10 @@ class Form:
         return "" if self.plain is not None else self.conversion.stamp()
 
     def stamp_input(self, value: Json, stamp: str = "", *, is_argument: bool = False) -> str:
-        """Return the stamp to save beside JSON from a caller, who may have used another class or none.
+        """Return the stamp to save beside JSON that a caller has sent. A stamp records which classes wrote a value.
 
-        JSON that does not fit today's class gets the stamp INPUT.
+        The caller may have used another class, or plain JSON. If the JSON does not fit the current class, return the
+        special stamp INPUT. It tells later readers that the mismatch was not caused by a change of the class.
 
         Args:
             stamp: The stamp that the caller has sent, if any.

@@ -73,9 +73,10 @@ def _constraints(remarks: Iterable[Any]) -> Iterator[Any]:
 
 
 def of_constrained(field: str, annotation: Any, remarks: tuple[Any, ...], inner: Converter) -> Converter:
-    """Wrap the converter `inner`, so that reading checks the constraints `remarks`.
+    """Wrap the converter `inner`, so that loading checks the constraints in `remarks`, such as `Gt(0)`.
 
-    `Run.is_checking` decides whether a violation is refused or only recorded.
+    If the conversion's flag `Run.is_checking` is set, a value with a new violation is refused. Otherwise the value is
+    accepted, and the violation is added to `Run.violations`.
     """
     adapter = None
     if not remarks or any(type(remark).__name__ not in _TESTS for remark in remarks):
@@ -119,10 +120,14 @@ def problems_in(error: Exception) -> list[dict[str, Any]]:
 def new_problems(
     problems: Sequence[dict[str, Any]], cls: type, fields: Sequence[Field], loaded: Container[str], run: Run
 ) -> list[dict[str, Any]]:
-    """Filter pydantic's problems: record the violated constraints that a saved value may keep, and return the rest.
+    """Return those of pydantic's validation errors for which a value must be refused.
 
-    This is the rule of `of_constrained` for a pydantic class. A field's validator counts as a constraint. A validator
-    of the whole class does not, and neither does `__post_init__`.
+    A value that was saved earlier may violate a constraint that a field has gained since. Such errors are left out, and
+    added to `run.violations`. If `run.is_checking`, they are left out only if `run.violations` already lists them.
+    `of_constrained` does the same for other classes.
+
+    A field's validator counts as a constraint. A validator of the whole class does not, and neither does
+    `__post_init__`.
 
     Args:
         loaded: The names of the fields that the value has, and that fit their types.
@@ -142,7 +147,11 @@ def new_problems(
 
 
 def run_after_validators(made: Any) -> None:
-    """Run a model's after-validators, which pydantic skips when a field is invalid. Their exceptions propagate."""
+    """Run the model validators with `mode="after"` on a pydantic object. Their exceptions propagate.
+
+    This is needed for an object that was created despite an invalid field. pydantic skips those validators if a field
+    is invalid.
+    """
     pydantic = sys.modules["pydantic"]
     for decorator in made.__pydantic_decorators__.model_validators.values():
         if decorator.info.mode == "after":

@@ -51,6 +51,8 @@ def refusal(method: str, addressable_type: str, reason: str, code: Status) -> In
 class Method:
     """A method of an actor class that callers can invoke, with the converters of its arguments and result.
 
+    `takes` and `result` are set only in the copy that the method `typed` returns.
+
     Attributes:
         owner: The name of its actor type.
         function: The unbound function, which takes the instance first.
@@ -59,10 +61,11 @@ class Method:
         most: The most arguments that it takes.
         gives_many: Whether it is an async generator, which callers read with `ActorRef.stream`.
         may_wait: False if it is a coroutine function without any `await`.
-        takes: The name and `Form` of each parameter; None stands for any JSON value. The last pair repeats if the
-            method takes `*args`. `typed` sets it.
-        result: The `Form` of the result, or of each yielded value; None if that is plain JSON. `typed` sets it.
-        fitting: The combinations of argument types that are known to need no check.
+        takes: The name and converter (`Form`) of each parameter. The converter is None if any JSON value is allowed. If
+            the method takes `*args`, the last pair applies to all of them.
+        result: The converter of the result, or of each yielded value; None if that is plain JSON.
+        fitting: A cache of the combinations of argument types that have passed the check, and need not be checked
+            again.
         label: Its name in metrics.
     """
 
@@ -162,10 +165,12 @@ class Method:
         """Check a call's JSON arguments, and convert them to the values that the method takes.
 
         Args:
-            stamps: The stamps of saved arguments. A stamp in an argument's own note takes precedence.
+            stamps: For arguments that were saved, the stamp of each: the record of which classes wrote it. If an
+                argument has a stamp attached to itself, that stamp is used instead.
 
         Raises:
-            InvocationFailed: The count is wrong, or an argument does not fit (INVALID_ARGUMENT, not executed).
+            InvocationFailed: The number of arguments is wrong, or an argument does not fit its annotation. The error
+                has the status INVALID_ARGUMENT, and says that the method has not run.
         """
         if not stamps and tuple(map(type, args)) in self.fitting and _WITHOUT_NOTE.issuperset(map(type, args)):
             return tuple(args)
@@ -274,7 +279,11 @@ def disassemble(code: CodeType) -> Iterator[Any]:
 
 
 def _argument_on_pypy(code: CodeType, offset: int, argument: int) -> object:
-    """Return the name, the constant or the offset that an instruction's argument stands for, or else the argument."""
+    """Decode the numeric argument of a bytecode instruction on PyPy, like `argval` in the module `dis`.
+
+    Return the name, constant or jump target that the number stands for. If it stands for none of these, return the
+    number.
+    """
     operation = code.co_code[offset]
     if operation in dis.hasname:
         return code.co_names[argument]

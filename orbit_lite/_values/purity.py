@@ -116,7 +116,11 @@ def _is_simple(value: Any) -> bool:
 
 
 def _runs_code(cls: type, attributes: set[str]) -> bool:
-    """Return whether applying an operator to an object of this class, or reading one of `attributes`, may change it."""
+    """Return whether an object of this class may change when it is merely read.
+
+    Reading means applying an operator to it, or getting one of `attributes`. Either may run the user's code, such as a
+    property. A defaultdict also changes, because it creates missing items.
+    """
     if cls is defaultdict or codec_of(cls) is not None:  # reading creates their missing items or fields
         return True
     if not is_record(cls):

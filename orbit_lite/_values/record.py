@@ -69,7 +69,10 @@ def split_stamp(data: bytes) -> tuple[bytes, str]:
 
 
 def hidden_stamp(text: str | bytes) -> str:
-    """Return the stamp that `with_stamp` has hidden in JSON text, or an empty string. JSON parsers skip it."""
+    """Return the stamp (the record of which classes wrote a value) in JSON text, or an empty string if there is none.
+
+    `with_stamp` hides the stamp under a duplicate key, so it does not appear in the value that `json.loads` returns.
+    """
     return split_stamp(text.encode() if isinstance(text, str) else text)[1]
 
 

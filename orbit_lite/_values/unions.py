@@ -35,10 +35,11 @@ def of_union(
     """Return the converter of a union.
 
     Args:
-        args: The members. None of them is an alias or a union.
+        args: The union's members. None of them is an alias or a union.
         build: Returns the converter of a member.
         default: The factory of the field's default, if there is one.
-        field: The field's name, if the converter must also read values that were saved without a tag; else None.
+        field: The field's name, or None. With a name, the converter also reads values that were saved before their type
+            joined the union. Such values lack the tag that names their type, as in `{"Order": …}`.
     """
     others = [arg for arg in args if arg is not NoneType]
     if len(others) == 1:

@@ -104,7 +104,7 @@ def writing(file: Path) -> Iterator[IO[bytes]]:
 def opened(file: Path) -> IO[bytes]:
     """Open stdin or a file for unbuffered binary reading.
 
-    With a buffer, a thread that waits for a silent pipe would keep the buffer's lock.
+    A buffered reader has a lock. A thread that reads from a pipe would hold that lock for as long as no data arrives.
     """
     if file == STANDARD and is_terminal(sys.stdin):
         raise ParseError("stdin is a terminal: name a file, or pipe one in")

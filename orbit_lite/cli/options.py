@@ -135,7 +135,11 @@ def ended_by_sigterm() -> Iterator[None]:
         raise ending
 
     def repeat_or_report(dropped: sys.UnraisableHookArgs) -> None:
-        """Repeat a signal that has interrupted a finalizer, whose exceptions Python drops."""
+        """Raise a signal again if its SystemExit was lost. Report any other unraisable exception as usual.
+
+        The SystemExit is lost if the signal arrives during a finalizer, because Python ignores exceptions in
+        finalizers.
+        """
         if dropped.exc_type is SystemExit and dropped.exc_value in signals_by_exit:
             threading.Timer(0.1, signal.raise_signal, [signals_by_exit[dropped.exc_value]]).start()
         else:

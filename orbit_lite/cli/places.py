@@ -116,7 +116,8 @@ def names_node() -> bool:
 def probed(endpoint: str) -> str:
     """Return the endpoint for a quick health probe.
 
-    Without --endpoint, that is this machine's node without TLS, because loading TLS would take much longer.
+    If the user gave --endpoint, return that. Otherwise return the address of this machine's node without "https://", so
+    that the probe uses no TLS. Loading TLS would make the probe much slower.
     """
     if click.get_current_context().get_parameter_source("endpoint") is not click.core.ParameterSource.DEFAULT:
         return endpoint

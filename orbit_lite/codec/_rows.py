@@ -69,9 +69,9 @@ m.attr{i} = {value}"""
 
 
 def may_have_rows(field: FieldPlan) -> bool:
-    """Return whether a field may use this fast path, as a list of messages with a one-byte tag.
+    """Return whether a field qualifies for the fast path for long lists: it must repeat a message, with a one-byte tag.
 
-    Whether the messages' class is flat is checked later, when the first long list occurs.
+    The message class must also have only non-repeated scalar fields. That is checked later, at the first long list.
     """
     is_list = field.label is Label.REPEATED and field.kind == "message" and not field.delimited
     return ENABLED and is_list and field.number < 16
@@ -82,14 +82,14 @@ def _tag(field: FieldPlan) -> int:
 
 
 def rows_reader_source(plan: MessagePlan, number: int, decode: object) -> tuple[str, dict[str, object]]:
-    """Return the source of the function `read`, and the values of its free names.
+    """Return the source of a function `read` that quickly decodes a list of small messages, and the globals it needs.
 
-    `read` decodes consecutive rows from the tag at `pos`, appends them to `items`, and returns where they end.
+    `read` starts at the tag at `pos`. It appends consecutive messages to `items`, and returns the position after them.
 
     Args:
-        plan: the plan of the rows' class.
+        plan: the description of the messages' class.
         number: the number of the repeated field.
-        decode: the class's ordinary decoder. After an unexpected tag, it merges the rest of that row.
+        decode: the class's ordinary decoder. If a message has an unexpected tag, this decodes the rest of that message.
     """
     tag, tests = tag_of(number, LEN), []
     names = {"fresh": starmap(object.__new__, repeat((plan.cls,))), "decode": decode}

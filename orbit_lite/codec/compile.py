@@ -107,8 +107,8 @@ def _compiled(function: str, source: str, values: dict[str, object]) -> Callable
 def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Callable[..., Any]:
     """Return the function that compiled code calls to encode a sub-message, or to decode any non-scalar value.
 
-    Messages may be recursive, so a sub-message's function cannot be compiled yet. This returns a stub, which compiles
-    the function at its first call and stores it as `names[name]`.
+    For a sub-message, return a stub. Compiling the real function now would never end for a message that contains
+    itself. At its first call, the stub compiles the real function, and replaces itself with it in `names[name]`.
 
     Args:
         function: "encode" or "decode".
@@ -130,7 +130,10 @@ def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Calla
 
 
 def _of_rows(function: str, plan: MessagePlan, number: int) -> Callable[..., Any] | None:
-    """Compile the fast path (_rows.py) for long lists of a message class. Return None if the class is not flat."""
+    """Compile the function that quickly encodes or decodes a long list of messages of one class; see _rows.py.
+
+    Return None unless the class has only non-repeated scalar fields.
+    """
     if not plan.flat:
         return None
     if function == "decode":

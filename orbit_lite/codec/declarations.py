@@ -105,7 +105,8 @@ def rules_of(file: pb.FileDescriptorProto) -> Rules:
 def get(message: Any, name: str, default: Any) -> Any:
     """Return the value of a descriptor's field, or `default` if it is unset.
 
-    An attribute read through betterproto would store a default in the message, and take 10 µs.
+    This avoids ordinary attribute access. With betterproto, that would take 10 µs, and would set an unset field to its
+    default.
     """
     value = raw_state(message)[name]
     return default if value is UNSET or value is None else value

@@ -216,11 +216,11 @@ def _has(i: int, plan: MessagePlan) -> str:
 
 
 def tuple_source(parts: Sequence[FieldPlan], defaults: Sequence[object]) -> tuple[str, dict[str, object]]:
-    """Return the source of a decoder for a small message that becomes a plain value, and the values of its free names.
+    """Return the source of a decoder that returns a message's fields as a tuple, and the globals that it needs.
 
-    Such messages are map entries, wrappers, Timestamps and Durations. The function is
-    `decode(buf, pos, end, depth, a0, a1 …)`, where `a0, a1 …` are the fields' values before this read. It returns all
-    values as a tuple, and drops unknown fields. A missing sub-message becomes an empty message.
+    It is used for messages that become plain Python values: map entries, wrappers, Timestamps and Durations. Its
+    signature is `decode(buf, pos, end, depth, a0, a1 …)`, where `a0, a1 …` are the values to return for fields that are
+    absent. It drops unknown fields. For an absent sub-message, it returns an empty message.
     """
     names: dict[str, object] = _COMMON | {"labels": {_tags(part)[0]: part.name for part in parts}}
     tests, arguments, ending = [], [], ""
@@ -267,7 +267,11 @@ def _tags(field: FieldPlan) -> list[int]:
 
 
 def _field(i: int, tag: int, plan: MessagePlan, next_tag: str, names: dict[str, object]) -> str:
-    """Return code that tests for one tag of a field, reads the value, and then runs `next_tag` or leaves the loop."""
+    """Return the code that decodes field `i` if the current tag is `tag`.
+
+    After reading the value, the code leaves the decoder's loop if the message has ended. Otherwise it runs `next_tag`,
+    the code that reads the next tag.
+    """
     field = plan.fields[i]
     if field.label is Label.MAP:
         store = _if_named(i, field, "items[k] = v", names)
@@ -301,16 +305,21 @@ def _choose(i: int, field: FieldPlan, plan: MessagePlan, names: dict[str, object
 
 
 def _nested(field: FieldPlan, read: str) -> str:
-    """Return code that runs `read` with the field's body in `buf[pos:stop]`, and then moves behind the field."""
+    """Return the code that decodes a length-delimited field or a group.
+
+    That code sets `stop` to the end of the field's content, runs the code `read` on `buf[pos:stop]`, and then advances
+    `pos` past the field.
+    """
     if field.delimited:
         return f"stop, after = read_group(buf, pos, end, tag, depth)\n{read}\npos = after"
     return f"{_BOUNDED}\n{read}\npos = stop"
 
 
 def _if_named(i: int, field: FieldPlan, store: str, names: dict[str, object]) -> str:
-    """Return the source `store`, with a guard if the field is a closed enum.
+    """Return the code `store`, which stores a decoded value, with a check added if the field is a closed enum.
 
-    The guard keeps a number that the enum does not name as an unknown field, instead of storing it.
+    If the enum has no member with the decoded number, the added check skips `store`, and keeps the number among the
+    message's unknown fields.
     """
     if not field.closed:
         return store

@@ -385,7 +385,7 @@ def described_in(
 
 @dataclass(eq=False, repr=False)
 class FileSet(betterproto.Message):
-    """google.protobuf.FileDescriptorSet whose files stay bytes."""
+    """A google.protobuf.FileDescriptorSet that keeps each file's descriptor as bytes, instead of decoding it."""
 
     file: list[bytes] = betterproto.bytes_field(1)  # noqa: RUF009  # how betterproto declares fields
 

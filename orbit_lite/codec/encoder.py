@@ -129,7 +129,11 @@ def _field(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
 
 
 def _oneof(group: int, members: Sequence[tuple[int, FieldPlan]], plan: MessagePlan, names: Names) -> str:
-    """Return code that writes the set member of a oneof, if it is among `members`, which are adjacent fields."""
+    """Return the code that encodes whichever of `members` is set, if any.
+
+    `members` are fields of one oneof that follow each other in the message. The oneof may have further members
+    elsewhere.
+    """
     branches = [(i, _write(i, field, plan, names)) for i, field in members]
     chosen = f"d['_group_current'][k{group}]"
     if len(members) <= _FEW_MEMBERS:
@@ -266,9 +270,10 @@ def _unchecked(i: int, field: FieldPlan, names: Names) -> str:
 
 
 def _unchecked_single(i: int, field: FieldPlan, plan: MessagePlan, names: Names) -> str:
-    """Return code that writes the integer or string `v` of a non-repeated field, if it is set.
+    """Return the code that encodes the variable `v`, the integer or string of a non-repeated field, if it is set.
 
-    The code passes a false value other than the default to `w{i}`, which raises if the value has a wrong type.
+    A falsy value is not encoded. But it may have a wrong type, such as `[]`. So unless it is the field's default, the
+    code passes it to the field's general encoding function `w{i}`, which checks the type.
     """
     test = "v" if field.label is Label.IMPLICIT else "v is not None"
     if plan.hookless or not plan.lean:  # a hook would have kept UNSET out
@@ -278,7 +283,10 @@ def _unchecked_single(i: int, field: FieldPlan, plan: MessagePlan, names: Names)
 
 
 def _value(i: int, field: FieldPlan, names: Names) -> str:
-    """Return code that writes the non-message value `v`: inline for usual values, and by `w{i}` for all others."""
+    """Return the code that encodes the variable `v`, the value of a field that is not a message.
+
+    Common values are encoded inline. For all others, the code calls the field's general encoding function, `w{i}`.
+    """
     names[f"w{i}"] = _field_writer(field)
     otherwise = f"o.append(w{i}(v))"
     usual = _usual_value(i, field, names) if field.number <= _TABLED else None

@@ -16,9 +16,9 @@ WRITES_PER_ROW: Final = 64
 
 @dataclass(slots=True)
 class Author:
-    """Chooses which row of the table `journals` records each entry that one journal writes.
+    """Chooses the row of the table `journals` in which a node's journal (its writer of log entries) records each entry.
 
-    Its fields hold the sequence numbers of entries.
+    The journal numbers its entries consecutively. The fields of this class are such numbers.
     """
 
     #: The first entry of the present row.
@@ -31,8 +31,9 @@ class Author:
     def name_for(self, journal: str, number: int) -> str:
         """Return the name of the row in the table `journals` that records the entry with this sequence number.
 
-        An abandoned entry may still reach the database, and only a later entry in the same row keeps it from taking
-        effect. So the journal moves to a new row only if its last entry is known to be written.
+        The journal moves to a new row after some entries, but only if its last entry is known to be written. Otherwise
+        that entry may still be on its way to the database. It must not take effect late, and the database refuses it
+        only if a later entry is recorded in the same row.
         """
         if number > self.sent:
             if self.written == self.sent and number - self.first >= WRITES_PER_ROW:

@@ -130,7 +130,11 @@ class Connection:
         return await self._submit(statement, values, is_optional=False)
 
     async def attempt(self, statement: str, /, **values: object) -> list[Any]:
-        """Run a statement as `run` does, but do not count the connection as failed if the server refuses it."""
+        """Run a statement that may fail harmlessly, and return its rows.
+
+        It raises the same errors as `run`. But unlike in `run`, an error from the server does not make the connection
+        count as failed.
+        """
         return await self._submit(statement, values, is_optional=True)
 
     async def _submit(self, statement: str, values: Mapping[str, object], *, is_optional: bool) -> list[Any]:
@@ -216,7 +220,10 @@ class Connection:
             self._fail(error)
 
     def _end_predecessor(self, driver: Driver) -> None:
-        """End this connection's previous session on the server. Raises StateUnavailable if that session remains."""
+        """After a reconnect, ask the server to terminate the session that this connection had before.
+
+        Raises StateUnavailable if the old session still exists after a short wait.
+        """
         if (backend := driver.backend()) is None:
             return
         earlier = self._backends.get(backend.server)

@@ -113,10 +113,13 @@ class Database:
             self._snapshot_turn.release()
 
     async def confirm(self) -> None:
-        """Wait until the node can write, and the standbys have everything that it has read so far. Raises OrbitError.
+        """Wait until this node can write, and all data that it has read so far has reached the synchronous standbys.
 
-        A commit whose wait for the standby was cancelled is visible, although a failover would lose it. So this makes a
-        dummy write, which waits for the standby again.
+        A read may return a commit that a failover would still lose. That happens if the commit's wait for the standbys
+        was cancelled. So this method makes a dummy write. Once the standbys have that write, they have all earlier
+        commits too.
+
+        Raises OrbitError.
         """
         if self._confirmations % WRITES_PER_ROW == 0:
             self._confirming_row = uuid.uuid4().hex.encode()
@@ -142,7 +145,11 @@ class Database:
         self._fsync = server.fsync
 
     def _check(self, run: Run) -> None:
-        """Check a new connection: create the tables on first contact; later, refuse a database without them."""
+        """Check that a new connection leads to this cluster's tables.
+
+        On this node's first connection, missing tables are created. On later connections, missing or different tables
+        raise ConfigurationError.
+        """
         drawn = str(uuid.uuid4())
         for _ in range(_ATTEMPTS):
             version, found = identify(run, self._schema)
@@ -194,11 +201,12 @@ class Database:
     async def read_clock(self, columns: str = "1", renewals: Sequence[Write] = (), **values: object) -> list[Any]:
         """Read the database's clock, to update the estimate `now_ms`. Raises OrbitError.
 
-        If it is due, also advance the time that is saved in the database.
+        That clock is based on a time saved in the table `store`. If the saved time is out of date, this also updates
+        it.
 
         Args:
             columns: SQL for further columns to select from the table `store`.
-            renewals: Writes that the same statement makes. They wait for no disk or standby, so a crash may lose them.
+            renewals: Writes to add to the same statement. They wait for no disk or standby, so a crash may lose them.
             values: The values of the parameters in `columns`.
 
         Returns:

@@ -74,10 +74,10 @@ class Server(NamedTuple):
 
 
 class Backend(NamedTuple):
-    """The server process of one session.
+    """Identifies the PostgreSQL server process that serves one session.
 
     Attributes:
-        server: The `Server.start` of its server.
+        server: A text that identifies the server. It changes with each restart, failover or promotion.
         seen: A time at which the process was running, by the server's clock.
     """
 
@@ -205,10 +205,12 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         self._opening = self._opening[-1:]
 
     def transact(self, text: str, values: Mapping[str, object]) -> tuple[Server, list[Any]]:
-        """Run a statement as a transaction, and return the server that ran it and the rows.
+        """Run a SQL statement in a transaction of its own. Return the identity of the server, and the statement's rows.
 
-        Lists and tuples are sent as arrays. `text` may begin with further statements that have neither parameters nor
-        rows, each followed by a semicolon and a newline.
+        Args:
+            text: The statement. Other statements may precede it if they have no parameters and return no rows. Each of
+                those must end with a semicolon and a newline.
+            values: The values of its parameters. Lists and tuples are sent as arrays.
         """
         try:
             return self._transact(text, values)

@@ -120,7 +120,10 @@ def _is_recovery(call: lite.RecordedCall) -> bool:
 
 
 def is_upkeep(method: str, arguments: str) -> bool:
-    """Return whether a run or a queue has scheduled this call for its own upkeep, such as a recovery or an expiry."""
+    """Return whether a scheduled call is an internal call of a workflow run or a queue.
+
+    Examples are the call that restarts a run after a crash, and the call that deletes an expired run.
+    """
     return method == WORKFLOW and arguments.startswith(UPKEEP)
 
 
@@ -130,9 +133,10 @@ def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, in
     Changes of actors' records and of index entries are left out.
 
     Args:
-        index: The index of the entry that makes the changes.
-        span: The span of time by which the results will expire.
-        call_entries: The column `entry` for each scheduled call that has an owner, by the call's number.
+        index: The index of the log entry that makes the changes.
+        span: The number of the period in which the changes are made. Saved results of calls expire by this number.
+        call_entries: For each scheduled call that a node owns, by the call's number: the value for the call's column
+            `entry`, which encodes that node.
     """
     for (call, actor), (_, _, result) in recent.results.items():
         table, key = _place_of_result(call, actor)
@@ -156,9 +160,10 @@ def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, in
 
 
 def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[bytes]) -> Iterator[tuple[str, int]]:
-    """Yield (actor, epoch) for each activation in a refused transaction that is out of step with the database.
+    """Yield (actor, epoch) for each activation in a refused transaction whose state differs from the stored state.
 
-    Such an activation has the record's epoch, but its change builds on another version than the stored version.
+    Such an activation is still the actor's latest: its epoch equals the stored epoch. But its change builds on a
+    version other than the stored version, as happens when a failover has lost writes.
     """
 
     def differs(change: Change) -> bool:
@@ -198,9 +203,9 @@ def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
     """Guess the stored record on which a change builds, to save a read. Return None if the record has to be read.
 
-    For an actor with rows, guess only if this node has seen exactly that version of the record. Otherwise the commit of
-    that version may still be under way, and the actor's rows, which are counted before the statement runs, would be
-    miscounted.
+    For an actor with rows, guess only if this node has seen exactly that version of the record. An unseen version may
+    belong to a commit that is still under way. The actor's rows are counted before the statement runs, so the count
+    could miss that commit's rows.
     """
     if not change.read or (seen.is_plain(change.stored_actor) and not change.stored_keys and not change.spaces):
         return _PLAIN_RECORD
@@ -209,7 +214,10 @@ def _expected(change: Change, seen: SeenRecords) -> Seen | None:
 
 
 class _Indexes(IndexEntries):
-    """Index look-ups that combine the actors in the database with the actors that the entry has changed."""
+    """Looks up actors in indexes while a log entry is being applied.
+
+    Actors that the log entry has changed are looked up in memory, and all other actors in the database.
+    """
 
     def __init__(self, state: RecordsState, excerpt: Excerpt) -> None:
         super().__init__(state)
@@ -228,10 +236,10 @@ class _Indexes(IndexEntries):
 class Excerpt:
     """A local copy of the few database rows that one log entry or query needs.
 
-    It implements `Tables`, so that the rules of a commit can read those rows without I/O.
+    It implements `Tables`, so that the code which validates and applies commits can read those rows without I/O.
 
     Args:
-        now_ms: The database's clock.
+        now_ms: The present time by the database's clock.
         version: The version of the schema.
         presence: What this node knows about the other nodes that use the schema.
     """
@@ -259,9 +267,10 @@ class Excerpt:
         self.claimed_records: dict[str, Life | None] = {}
 
     def state(self) -> RecordsState:
-        """Return a `RecordsState` that reads the rows in this excerpt, and reset the set of `missing` rows.
+        """Return a `RecordsState` that reads the rows in this excerpt, and clear the set of `missing` rows.
 
-        The state's helper objects hold only weak references to the state and the excerpt, so the caller must keep both.
+        While it uses the state, the caller must keep references to both the state and this excerpt. The objects inside
+        the state refer to the two only weakly.
         """
         self.missing = set()
         head = Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST)
@@ -275,9 +284,10 @@ class Excerpt:
     # ------------------------------------------------------------ entries
 
     def presume(self, entry: Entry, seen: SeenRecords) -> None:
-        """Fill the excerpt with the rows that the entry's commits expect, so that most entries need no read.
+        """Fill the excerpt with guesses of the rows that a log entry needs, so that most entries need no database read.
 
-        The statement that writes the entry checks these guesses.
+        The guesses come from the entry's commits and from the cache `seen`. A wrong guess does no harm: the SQL
+        statement that writes the entry compares the guesses with the database, and writes nothing if they differ.
         """
         found, records = self.found, _BY_ID[self._records]
         self._is_presuming = True
@@ -308,7 +318,11 @@ class Excerpt:
                     found[_HAS_ROW, row] = [()] if exists else ()
 
     def _presume_calls(self, change: Change, seen: SeenRecords) -> None:
-        """Guess the scheduled calls that a change replaces: as this node last wrote them, or none for a new actor."""
+        """Guess the stored rows of the scheduled calls that a change replaces or cancels, to save a database read.
+
+        If this node has cached such a row, the guess is that the row is unchanged. Otherwise, for a new actor, the
+        guess is that the call does not exist.
+        """
         for name in (*change.cancelled, *map(itemgetter(0), change.stored_calls)):
             key = _key_within(change.stored_actor, name)
             if key in seen.calls:
@@ -317,13 +331,17 @@ class Excerpt:
                 self.found[_CALL_NAMED, key] = ()
 
     def apply(self, entry: Entry, last_number: int) -> tuple[bytes, Writes | None]:
-        """Apply a log entry to the rows in this excerpt. The outcome is valid only if no rows are `missing` afterwards.
+        """Apply a log entry to the rows in this excerpt.
+
+        If the entry needs rows that are not loaded, they are listed in `missing` afterwards. The result is then
+        invalid: load those rows, and call this again.
 
         Args:
             last_number: New scheduled calls get the numbers after this number.
 
         Returns:
-            The entry's reply, and the writes that apply the entry. The writes are None if it was applied before.
+            The entry's reply, and the database writes that carry out the entry. The writes are None if the database has
+            already applied the entry.
         """
         state, self._is_deciding = self.state(), True
         state.head.last_number, state.indexes = last_number, _Indexes(proxy(state), proxy(self))
@@ -397,7 +415,8 @@ class Excerpt:
     ) -> Iterator[_Changed]:
         """Yield (table, id, row) for each changed index entry.
 
-        For each unique key that an actor takes, also yield its guard: the row by which racing nodes detect each other.
+        For each key that an actor gains in a unique index, also yield the key's guard row. Every node that takes the
+        key must write that row. So if two nodes take the key at once, one of them finds the row changed.
         """
         taken = set[bytes]()
         for actor, packed in recent.index_keys.items():
@@ -412,9 +431,9 @@ class Excerpt:
             yield TRANSACTIONS, guard, (guard, index, span, None)
 
     def note_written(self, writes: Writes, seen: SeenRecords) -> None:
-        """Cache in `seen` the records that a committed log entry has loaded or written.
+        """After a log entry has committed, put the actors' records that it has loaded or written into the cache `seen`.
 
-        Also cache the calls that workflow runs and queues have scheduled in it for their own upkeep.
+        Also cache the internal scheduled calls of workflow runs and queues that the entry has written.
         """
         before = {row.id: row for row in cast("list[RecordRow]", writes.get(("check", self._records), []))}
         after = {row.id: row for row in cast("Iterator[RecordRow]", _written(writes, self._records))}
@@ -434,11 +453,13 @@ class Excerpt:
                 seen.note_call(row[_NAME_ID], row)
 
     def _known_rows(self, actor: str, earlier: Seen | None, before: RecordRow) -> dict[bytes, bool]:
-        """Return which of an actor's rows are known to exist or not after the entry, for `Seen.has_row`.
+        """Return a map from row ids to whether the row exists after the log entry, for the cache (`Seen.has_row`).
+
+        The map covers only some of the actor's rows: those that the entry changes, and those that were cached before.
 
         Args:
             earlier: What this node had cached of the actor.
-            before: The record that the entry found.
+            before: The actor's record before the entry.
         """
         is_current = earlier is not None and (earlier.epoch, earlier.version) == (before.epoch, before.version)
         known = dict(earlier.has_row) if earlier is not None and is_current else {}
@@ -454,9 +475,9 @@ class Excerpt:
     # ------------------------------------------------------------ the owners of calls; see `presence`
 
     def _call_entries(self, recent: Recent, before: Mapping[int, Row]) -> dict[int, int]:
-        """Return the new value of the column `entry` for each written scheduled call, by the call's number.
+        """Return the value to store in the column `entry` of each scheduled call that is written, by the call's number.
 
-        That column encodes which node owns the call.
+        Despite its name, that column encodes the call's owner: the node whose cluster is to make the call.
         """
         by_name = {row[_NAME_ID]: row[1] for row in before.values()}
         entries = {}
@@ -482,7 +503,7 @@ class Excerpt:
         return executor if row is not None and row[1] > self._presence.alive_ms else 0
 
     def runs_of_strangers(self, actor: str) -> list[str]:
-        """Return the ids of the actor's workflow runs that nodes of other clusters are executing."""
+        """Return the ids of the actor's workflow runs that are executing in other clusters which share this schema."""
         self.missing = set()
         recoveries = [row for row in self._rows(_RECOVERIES_OF, key_of(actor)) if self._executing_stranger(row[1])]
         return [json.loads(_stored_call(row)[1].arguments)[1] for row in recoveries]
@@ -492,8 +513,11 @@ class Excerpt:
     def holders(self, index: str, key: bytes) -> list[str]:
         """Return the stored actors that have or reserve a key in a unique index.
 
-        This first reads the key's guard, the row by which nodes that race for the key detect each other. A long list
-        may be truncated, but it then still has more actors than the log entry changes.
+        This first reads the key's guard row. Every node that takes the key must write that row, so a concurrent taker
+        is detected at the commit.
+
+        A long list may be truncated. It then still has more actors than the log entry changes, so it includes an actor
+        that keeps the key.
         """
         index = index.removeprefix(reservations_of(""))
         self._guards.add(guard := guard_of(index, key))
@@ -505,7 +529,8 @@ class Excerpt:
     def lacking(self, prefix: str, names: Collection[str]) -> list[str]:
         """Return the stored actors of a type that lack any of these indexes.
 
-        A long list may be truncated, but it then still has more actors than the log entry changes.
+        A long list may be truncated. It then still has more actors than the current log entry changes. So it includes
+        an actor that still lacks an index after the entry.
         """
         return self._actors(scan_of_actors(ScanActors(prefix[:-1], list(names), with_records=False)))
 
@@ -586,14 +611,15 @@ class Excerpt:
         return (self._record_row(actor) or _NO_RECORD).keys
 
     def scan_index(self, *_: object) -> Iterator[object]:
-        """Return no entries, because `_Indexes` looks up the stored entries itself."""
+        """Return an empty iterator. `_Indexes` reads stored index entries by `holders` and `lacking` instead."""
         return iter(())
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
         """Return the sorted names of at most `limit` actors with a saved state, in the range from `start` up to `end`.
 
-        The database orders long names with the same beginning by their digests. So if one such name is needed, this
-        reads all of them, and sorts them itself.
+        The database stores a very long name as a prefix plus a hash. So it returns long names with the same prefix in
+        the wrong order. If the result needs one of these names, this method reads all names with that prefix, and sorts
+        them itself.
         """
         low, high, found = key_of(start)[:PLAIN], key_of(end)[:PLAIN] + b"\xff", list[str]()
         while rows := self._rows(_NAMES.format(SAVED[self.version]), (low, high, limit + 1)):

@@ -32,8 +32,9 @@ def past(prefix: bytes) -> bytes:
 def position(index: str, key: bytes) -> bytes:
     """Return the prefix of the ids of an index's entries with this key. The actor's id follows the prefix.
 
-    The key is written in groups of eight bytes, each followed by how many of them count. So keys keep their order, no
-    key is a prefix of another, and the longest grows by an eighth. Escaping zeros could double its size.
+    The key is written in groups of eight bytes, and the last group is padded with zeros. After each group comes one
+    byte with the group's length before padding. This encoding keeps the order of keys, and no encoded key is a prefix
+    of another. A long key grows by only an eighth, whereas escaping its zero bytes could double its size.
     """
     groups = (key[at : at + 8] for at in range(0, len(key) + 1, 8))
     return digest(index) + b"".join([group.ljust(8, b"\0") + bytes([len(group)]) for group in groups])
@@ -47,8 +48,9 @@ def digests(names: Iterable[str]) -> bytes:
 def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
     """Return an actor's index entries as PostgreSQL stores them, each as (stored name of the index, key).
 
-    One entry is the actor's signature, which lists its indexes. Unlike in `entries_of`, the signature is empty only if
-    the actor has no keys at all, not even reserved keys. So the actor's record can confirm an empty signature.
+    One entry is the actor's signature, whose key lists the actor's indexes. The result differs from `entries_of` in one
+    case: if the actor has only keys that a two-phase commit has reserved, its signature is not empty here. So an empty
+    signature always means that the actor has no keys at all, which can be checked against the actor's record.
     """
     entries = entries_of(actor, packed)
     if packed and (empty := (signatures_of(actor), b"")) in entries:  # all its keys are reserved

@@ -80,7 +80,10 @@ class Login:
         self.is_done = kind == _OK
 
     def _check(self, kind: int, data: bytes) -> None:
-        """Raise Refused, before anything about the password is sent, if the server's method will not do."""
+        """Raise Refused if this node cannot or may not use the authentication method that the server asks for.
+
+        This runs before the password, or anything derived from it, is sent.
+        """
         if kind not in _METHODS or (kind == _SASL and _SCRAM not in data.split(b"\0")):
             raise Refused("it asks for a login by Kerberos or OAuth, and nodes know only passwords and certificates")
         if _METHODS[kind] not in self._address.require_auth:

@@ -46,15 +46,16 @@ async def open_store(database: Database, importer: str = "") -> None:
 
 
 async def move_records(database: Database, log: Log, machine: RecordsMachine, group: str) -> None:
-    """Move the records from the Raft log to the database, unless that is done, and open the store there.
+    """Move the actors' records from the Raft log to PostgreSQL, and then mark the database as open to all nodes.
 
-    After any failure other than ConfigurationError, call it again.
+    If the records have already moved, they are not moved again. After any failure other than ConfigurationError, call
+    this function again.
 
     Args:
         group: The id of the Raft group.
 
     Raises:
-        ConfigurationError: The records cannot be in this database.
+        ConfigurationError: The records have moved to another database, or this database is already in use.
     """
     await database.read_clock()
     if machine.state.head.moved_to in ("", database.identity):

@@ -122,9 +122,10 @@ def row_id(number: int) -> bytes:
 
 
 def executor_of(entry: int) -> int:
-    """Return the number of the node that executes a workflow run, from the column `entry` of a scheduled call.
+    """Return the number of the node that executes a workflow run, or 0.
 
-    Return 0 if the call is not the call that recovers a run.
+    Each running run has a scheduled call that restarts the run after a crash. The column `entry` of that call encodes
+    the executing node. For the `entry` of any other scheduled call, the result is 0.
     """
     line = max(-entry, 0) // _REVISIONS
     return line // 2 if line % 2 else 0
@@ -176,7 +177,11 @@ class Presence:
         return self._row is not None
 
     def is_left_to_stranger(self, schedule: str) -> bool:
-        """Return whether an older node of another cluster starts this schedule's runs. Before the first poll, True."""
+        """Return whether this node must leave it to another cluster to start the workflow runs of this schedule.
+
+        That is so if a node of another cluster has the same schedule, has used the schema for longer, and is not
+        draining. The result is also True until this node has polled the database for other nodes once.
+        """
         for stranger in self._strangers.values():
             is_older = self._row is None or stranger[:2] < self._row[:2]
             if is_older and not stranger.profile.is_draining and schedule in stranger.profile.schedules:
@@ -184,7 +189,10 @@ class Presence:
         return not self.has_looked
 
     def share(self) -> dict[str, object]:
-        """Return the values for the SQL conditions that select this node's calls, `IS_OURS` and `IS_OWN_RECOVERY`."""
+        """Return the parameter values for the SQL conditions `IS_OURS` and `IS_OWN_RECOVERY`.
+
+        These conditions select the scheduled calls that this node may make.
+        """
         lines = [line for number in self.members for line in (2 * number, 2 * number + 1)]
         if self._leads:  # a node that drains makes no calls, but its steps still run
             lines += [2 * node.number for node in self._strangers.values() if node.profile.is_draining]
@@ -197,9 +205,10 @@ class Presence:
         return Write(_RENEW, {"row_id": row_id(self.number), "row": self._row.write()})
 
     def reservation(self, now_ms: int) -> Write:
-        """Return the SQL write that leases, ahead of time, the scheduled calls that recover this node's workflow runs.
+        """Return the SQL write that keeps nodes of earlier releases from restarting this node's running workflow runs.
 
-        Nodes of earlier releases then leave those runs alone.
+        Each running run has a scheduled call that restarts the run after a crash. Earlier releases do not know which
+        node owns such a call, but they skip calls that are leased. So this write leases the calls before they are due.
 
         Args:
             now_ms: The present time, by the clock of scheduled calls.
@@ -207,7 +216,10 @@ class Presence:
         return Write(_RESERVE, {"now": now_ms, "recoveries": 2 * self.number + 1})
 
     def note_failure(self) -> None:
-        """Note that a poll of the other nodes' rows has failed, so that they get time to renew after the outage."""
+        """Note that this node could not read the rows by which other nodes show that they are alive.
+
+        The same outage may keep those nodes from renewing their rows. So they get extra time before they count as dead.
+        """
         self._looked_at = -math.inf
 
     def take_in(
@@ -220,13 +232,15 @@ class Presence:
         database_ms: int,
         now: float,
     ) -> None:
-        """Update which live nodes belong to this cluster and which to other clusters, from a poll of the nodes' rows.
+        """Update the lists of live nodes in this cluster and in other clusters, from a poll of the database.
+
+        Each node renews a row there to show that it is alive. The SQL in `NODES` selects `ends_ms` and `rows`.
 
         Args:
-            ends_ms: When each row expires: the first column of `NODES`.
-            rows: The content of each row: the second column.
+            ends_ms: When each node's row expires.
+            rows: The content of each node's row, in the same order.
             is_member: Returns whether a node is in this node's cluster.
-            is_sure: Whether this node has its lease, and so knows all members.
+            is_sure: Whether `is_member` is reliable, which it is while this node has its lease.
             now: The time in monotonic seconds.
         """
         self._advance(database_ms, now)
@@ -258,9 +272,10 @@ class Presence:
             self.alive_ms = max(self.alive_ms, database_ms - _MAX_GRACE_MS)
 
     def _report(self, strangers: dict[int, _Node]) -> None:
-        """Warn once about each node of another cluster that is seen to renew its row.
+        """Warn once about each node of another cluster that uses this schema.
 
-        A row that is never renewed may be left from this node's previous incarnation.
+        The warning waits until that node has renewed the row that shows that it is alive. A row that is never renewed
+        may be this node's own row from before a restart.
         """
         for number, stranger in strangers.items():
             earlier = self._strangers.get(number)

@@ -41,7 +41,7 @@ class RowRead:
         self._space = unpack_spaces(self._spaces).get(question.space, NO_SPACE)
 
     def scans(self) -> tuple[Scan, ...]:
-        """Return the scans for the actor's record and its rows. Pass their hits to `page`."""
+        """Return two scans: one for the actor's record, and one for its rows. Pass their results to `page`."""
         question, space = self._question, self._space
         if space is NO_SPACE:
             rows = Scan("rows", ())
@@ -54,12 +54,13 @@ class RowRead:
         return Scan("spaces", (_only(key_of(self._actor)),)), rows
 
     def page(self, found: Iterator[list[Hit]]) -> RowPage | None:
-        """Build the page of an actor's rows from the results of `scans`.
+        """Build the page of an actor's rows from the results of the scans that `scans` has returned.
 
-        Return None if `scans` has guessed the wrong id for the rows' space. The caller must then scan again.
+        Rows are stored under the id of their row space (a named group of rows), and `scans` guesses that id. If the
+        actor's record shows that the guess was wrong, return None. The caller must then scan again.
 
         Raises:
-            CommitRefused: The activation that asks has ended.
+            CommitRefused: The activation that asks for the rows has ended.
         """
         question, guess, records, hits = self._question, self._space, next(found), next(found)
         if not records or (record := records[0]).epoch != question.epoch:

@@ -21,11 +21,14 @@ class Scan(NamedTuple):
     """A request for one page of rows, records or index entries, by ranges of ids.
 
     Attributes:
+        source: The kind of item to find.
         ranges: Pairs of ids (start, end). The end is excluded.
-        limit: The most hits in the page.
+        limit: The most items in the page.
         room: The bytes after which the page ends.
-        signatures: For the source "actors": the prefix of the ids in the type's signature index.
-        lacking: For the source "actors": the `digests` of indexes. If given, only actors that lack one are found.
+        signatures: Only for the source "actors". Each actor has an index entry, its signature, that lists its indexes.
+            This is the prefix of the ids of those entries for the actor type.
+        lacking: Only for the source "actors": the concatenated hashes of index names. If given, the scan finds only
+            actors that lack one of these indexes.
     """
 
     source: _Source
@@ -42,9 +45,11 @@ class Hit(NamedTuple):
     """One row, record or index entry that a scan has found.
 
     Attributes:
-        range: The position of its range in the scan.
-        total: How many hits the scan has, up to one more than its limit. The page may have fewer.
-        value: The value of a row, the state of an actor, or an actor's packed spaces.
+        range: The position in `Scan.ranges` of the range in which it was found.
+        total: How many items the whole scan has found. Counting stops at the scan's limit plus one. The returned page
+            may have fewer items.
+        value: Depending on the kind of scan: a row's value, an actor's state, or the encoded metadata of an actor's row
+            spaces (named groups of rows).
     """
 
     range: int
@@ -150,7 +155,10 @@ def _text(kinds: tuple[tuple[_Source, bool], ...], version: int) -> str:
 
 
 def hits_of(rows: list[Any], groups: Sequence[Sequence[Scan]]) -> list[list[list[Hit]]]:
-    """Sort the rows that `statement_for`'s statement has returned into the results of each scan of each group."""
+    """Distribute the result rows of the SQL statement from `statement_for` to the scans that found them.
+
+    In the returned list, `[g][s]` has the hits of scan `s` of group `g`.
+    """
     hits: list[list[list[Hit]]] = [[[] for _ in scans] for scans in groups]
     for position, number, _, *hit in sorted(rows):
         hits[position][number].append(Hit(*hit))

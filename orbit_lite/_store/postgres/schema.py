@@ -91,9 +91,9 @@ class Table:
     checked: tuple[str, ...] = ()
 
     def select(self, by: str = "id") -> str:
-        """Return the query for the rows whose column `by` is among `:keys`.
+        """Return a SQL query for the rows whose column `by` has one of the values in the parameter `:keys`.
 
-        Each result has that column first, as `wanted`, and then the whole row.
+        The query selects that column first, under the name `wanted`, and then all columns of the table.
         """
         columns = ", ".join(self.columns)
         is_wanted = f"{by} = ANY(:keys::{self.columns[by]}[])"
@@ -218,7 +218,11 @@ UPGRADE: Final = (
 
 
 def create(run: Callable[[str], list[Any]], schema: str, identity: str) -> None:
-    """Create the schema's missing tables. Each step can be repeated, and the last step records that all are done."""
+    """Create the schema's missing tables.
+
+    It is safe to call this again after an interruption. The last statement inserts the row that shows that the schema
+    is complete.
+    """
     # Even with IF NOT EXISTS this needs a privilege that the owner of a schema may lack.
     if not run(f"SELECT 1 FROM pg_namespace WHERE nspname = '{schema}'"):
         run("CREATE SCHEMA IF NOT EXISTS $schema")
@@ -299,10 +303,11 @@ def advance_call_numbers(run: Callable[[str], list[Any]], schema: str) -> None:
 
 
 def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
-    """Return the statement that makes all writes of an entry or none, and its values.
+    """Return the SQL statement that makes all writes of a log entry atomically, and the values of its parameters.
 
-    The statement returns a row if it made the writes. The caller must add the value `now_ms`, and the journal's row
-    under the names of the columns of `JOURNALS`.
+    The statement returns a row if it made the writes. The caller must add further parameters: `now_ms`, and one for
+    each column of the table `JOURNALS`. The latter are named after the columns, and hold the row that records this
+    entry.
     """
     # Each order of the same steps would be another statement to plan. The checks keep theirs, since they take locks.
     steps = sorted(writes, key=lambda step: () if step[0] == "check" else (step[1].name, step[0]))

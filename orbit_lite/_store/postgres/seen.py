@@ -43,7 +43,10 @@ class Seen(NamedTuple):
 
 
 class SeenRecords:
-    """A bounded cache of the most recently noted scheduled calls, and records that have rows or index keys."""
+    """A bounded cache of the actors' records and scheduled calls that this node has recently read or written.
+
+    It caches records only for actor types that have rows or index keys.
+    """
 
     def __init__(self) -> None:
         self._types: set[str] = set()

@@ -98,9 +98,10 @@ WHERE id = ANY(ARRAY(SELECT id FROM $schema.calls WHERE id = ANY(:ours::BIGINT[]
 
 
 class PostgresStore:
-    """Applies a journal's entries to PostgreSQL, and answers queries from there. It is both a `Log` and a `Store`.
+    """Keeps actors' records in PostgreSQL: applies log entries to the database, and answers queries from there.
 
-    Until it can serve requests, its attribute `waits` has the reason. `Upkeep` does its periodic work.
+    It implements both `Log` and `Store`. While it cannot serve requests yet, its attribute `waits` says why. Its
+    periodic work, such as deleting expired data, is done by the class `Upkeep`.
 
     Args:
         check_members: Raises OrbitError unless all members of the cluster can use version 2 of the schema.
@@ -142,11 +143,18 @@ class PostgresStore:
 
     @property
     def applied_index(self) -> int:
-        """An index below that of any later entry: the database's clock in microseconds, minus a safety margin."""
+        """A lower bound on the index of any log entry that is written from now on.
+
+        With PostgreSQL, an entry's index is at least the database's clock in microseconds. So the bound is that clock,
+        minus a safety margin.
+        """
         return max(0, self.database.now_ms - _MARGIN_MS) * 1000
 
     def _backlog(self) -> None:
-        """Return None: the journal never has to wait, because each entry is written before it is answered."""
+        """Return None, which means that the next log entry need not wait for earlier writes.
+
+        This store never lags behind, because it writes each entry to the database before it answers.
+        """
 
     def counts(self) -> Counts:
         """Return the numbers of records and scheduled calls, as of the last periodic count."""
@@ -222,9 +230,12 @@ class PostgresStore:
     async def _take_numbers(self, count: int, *, must_draw: bool) -> int:
         """Reserve `count` numbers for new scheduled calls, and return the number before the first of them.
 
-        Calls that are due at the same time are made in the order of their numbers. With `must_draw`, the numbers come
-        fresh from the database's sequence instead of this node's cached block, so they exceed the numbers that any node
-        has used. A failover may set the sequence back; a number that is then in use makes the statement fail.
+        The numbers order the calls that are due at the same time. They usually come from a block that this node has
+        drawn from the database's sequence earlier. With `must_draw`, a new block is drawn, so the numbers exceed those
+        that any node has used.
+
+        After a failover, the sequence may hand out a number that is already in use. The SQL statement that stores a
+        call with that number then fails.
         """
         is_old = time.monotonic() - self._drawn_at > _NUMBERS_KEPT or self.last_outage >= self._drawn_at
         if must_draw or is_old or count >= len(self._numbers):
@@ -234,9 +245,10 @@ class PostgresStore:
         return last_number
 
     async def _excerpt_for(self, version: int) -> Excerpt:
-        """Return an empty `Excerpt` (a local copy of database rows) for a log entry of this format version.
+        """Return an empty `Excerpt` (a local copy of database rows) in which to apply a log entry.
 
-        First upgrade the schema, if the entry needs that.
+        `version` is the version of the entry's format. If that format needs a newer database schema, upgrade the schema
+        first.
         """
         while (excerpt := self._excerpt()).version == 1 and version >= _WITH_ROWS:
             await self.database.read_clock()
@@ -279,7 +291,7 @@ class PostgresStore:
         return await self._patiently(lambda: self._read(question))
 
     async def _claimed_record(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's record for the activation with this epoch, or None if the actor was claimed again."""
+        """Return the actor's record for the activation with this epoch, or None if a newer activation has begun."""
         claimed = self._claimed_records.pop(actor, None)
         if claimed is not None and claimed.epoch == epoch:
             return claimed
@@ -312,7 +324,10 @@ class PostgresStore:
         return answer
 
     async def _scan(self, questions: Sequence[Question]) -> list[Page]:
-        """Answer questions with one statement, which guesses the ids of row spaces. Repeat it after a wrong guess."""
+        """Run queries for rows or actors in one SQL statement, and return a page of results for each query.
+
+        A query for rows must guess the id under which the rows are stored. After a wrong guess, all queries run again.
+        """
         if self.waits:
             raise StateUnavailable(self.problem)
         seen = self._seen
@@ -325,9 +340,10 @@ class PostgresStore:
                 return cast(list[Page], pages)
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> list[StoredCall]:
-        """Lease and return the scheduled calls that are due, and renew the leases of the calls `under_way`.
+        """Lease and return the scheduled calls that are due. Also renew the leases of the calls numbered `under_way`.
 
-        The list ends with a placeholder for the next call that is not due yet, if there is one. It has only the time.
+        If a further call is due later, the list ends with a placeholder for that call. Only the placeholder's time is
+        set.
         """
         database, ours = self.database, list(under_way)
         try:
@@ -380,9 +396,10 @@ class PostgresStore:
         return (actor, epoch) not in self._ended
 
     async def poll(self) -> None:
-        """Check the activations that `is_alive` was asked about, and look for aborts of slow transactions.
+        """Ask the database which activations have ended, and which transactions were aborted.
 
-        A transaction is slow if it has kept actors locked since the last poll.
+        This checks only the activations that were passed to `is_alive` since the last poll, and only the transactions
+        that have kept actors locked since the last poll.
         """
         doubted, self._doubted = self._doubted, set()
         if doubted:

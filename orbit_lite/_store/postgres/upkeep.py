@@ -92,12 +92,15 @@ FROM (SELECT id, {{1}} AS is_met FROM $schema.{{0}} WHERE id > :after ORDER BY i
 
 
 class Upkeep:
-    """Does one node's share of the periodic work on the database: renews its rows, expires results, deletes garbage.
+    """Does one node's share of the periodic work on the database.
+
+    It renews the rows that show that the node is alive, and deletes expired results of calls and rows that were
+    dropped.
 
     Args:
-        renewals: Returns the writes that keep the node's rows from expiring; none while the node has no lease.
+        renewals: Returns the writes that renew the node's rows. It returns no writes while the node has no lease.
         is_member: Returns whether another node that uses the schema is in this node's cluster.
-        max_interval: The most seconds between two probes, so that the renewals come in time.
+        max_interval: The most seconds between two renewals, so that the rows do not expire.
     """
 
     def __init__(
@@ -129,7 +132,10 @@ class Upkeep:
                 await asyncio.sleep(interval * random.uniform(0.9, 1.1))
 
     async def probe(self) -> None:
-        """Renew the node's rows, and poll for ended activations and aborted transactions. Raises OrbitError."""
+        """Renew the rows that show that this node is alive, and poll for ended activations and aborted transactions.
+
+        Raises OrbitError.
+        """
         await self.look()
         database = self._database
         if database.writer.failure is not None:  # a node that is not ready may get no call that would try it
@@ -137,9 +143,10 @@ class Upkeep:
         await self._store.poll()
 
     async def look(self) -> None:
-        """Renew the node's rows, and read the clock, the counts, the next due call and the other nodes' rows.
+        """Renew the rows that show that this node is alive, and read the database's status in the same statement.
 
-        Raises OrbitError.
+        The status consists of the clock, the numbers of records and scheduled calls, the time of the next scheduled
+        call, and the list of live nodes. Raises OrbitError.
         """
         store = self._store
         presence = store.presence
@@ -172,9 +179,9 @@ class Upkeep:
                 _log.warning("old results and rows stay in the database for now: %s", error)
 
     async def tidy(self) -> None:
-        """Expire results, delete garbage and count rows, if it is time and no other node was faster.
+        """Delete expired results of calls and dropped rows, and update the counts of records and scheduled calls.
 
-        Raises OrbitError.
+        Do nothing if this work is not due yet, or if another node has already taken it on. Raises OrbitError.
         """
         if await self._take_turn("expire_ms", _TURN_MS):
             await self._expire()

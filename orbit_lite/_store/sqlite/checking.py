@@ -21,8 +21,9 @@ class Checkup:
     """The result of checking a records file for damage.
 
     Attributes:
-        index: The index of the last entry in the file; 0 if there is no file, or its head cannot be read.
-        owner: The id of the log to which the file belongs; None in the same cases.
+        index: The index of the last log entry that was applied to the file. It is 0 if there is no file, or if the
+            file's metadata cannot be read.
+        owner: The id of the log to which the file belongs. It is None if there is no file, or no readable metadata.
         problem: How the file is damaged; empty if it is intact or absent.
     """
 

@@ -64,9 +64,10 @@ class _Frame(NamedTuple):
 
 
 class Copies:
-    """Tracks the open copies of one database, and saves the pages that they need before each checkpoint.
+    """Keeps the copies of one SQLite database consistent while they are being streamed and writes go on.
 
-    Only the database's writer calls the methods, between transactions.
+    A WAL checkpoint overwrites pages of the database file. Before each checkpoint, this class saves the old content of
+    the pages that a copy has yet to read. Only the database's writer calls the methods, between transactions.
     """
 
     def __init__(self, path: Path) -> None:
@@ -89,8 +90,8 @@ class Copies:
         Args:
             page_bytes: The size of a page.
             pages: How many pages the database has.
-            waiting: The positions, from 0, of the last frames of the -wal file, which a reader has kept the checkpoint
-                from moving.
+            waiting: The positions, from 0, of the frames that are still only in the -wal file. An open reader can keep
+                a checkpoint from moving the last frames into the database file.
         """
         if self._file is None:
             self._file = self._path.open("rb", buffering=0)
@@ -226,7 +227,10 @@ class Copy:
             self.fail(f"{error.strerror or error}. Free some space, or try again at a quieter time")
 
     def save_from_database(self, numbers: Iterable[int]) -> None:
-        """Save the current content of these pages, as far as the copy has yet to read them. `numbers` is sorted."""
+        """Save the current content of these pages, before they are overwritten in the database file.
+
+        Pages that the copy has already read or saved are skipped. `numbers` must be sorted.
+        """
         first = self._next
         needed = [number for number in numbers if first <= number <= self.pages and not self._places[number]]
         self.save(self._read_database(needed))
@@ -269,7 +273,7 @@ class Copy:
         self.fail("it was closed")
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the bytes of the database as of the copy's moment. Call this once.
+        """Yield the bytes of the database as it was when this copy began. A copy can be read only once.
 
         Raises StoreFailed, Damaged, OSError.
         """
@@ -333,7 +337,8 @@ def _salt_of(wal: IO[bytes]) -> bytes:
 def _spans(numbers: Iterable[int]) -> Iterator[list[int]]:
     """Group sorted page numbers, so that one read can get each group.
 
-    Each group lies within one aligned block of `_MAX_SPAN` pages. The page that SQLite locks begins such a block.
+    The file is divided into blocks of `_MAX_SPAN` pages, and no group crosses the boundary of a block. SQLite's
+    lock-byte page is the first page of a block, so it never lies between two pages of a group.
     """
     span: list[int] = []
     for number in numbers:

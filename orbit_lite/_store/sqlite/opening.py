@@ -43,7 +43,9 @@ FINDING: Final = "damage.txt"
 
 
 def open_tables(folder: Path, owner: str) -> SqliteTables:
-    """Open the records file in a folder, or create it. A file that cannot be trusted is set aside and replaced.
+    """Open the records file in a folder, or create it.
+
+    If the file is damaged or belongs to another log, it is renamed, and a new empty file takes its place.
 
     Args:
         owner: The id of the log to which the file must belong.
@@ -98,7 +100,10 @@ def _set_aside(folder: Path, problem: str) -> None:
 
 
 def discard_unfinished(folder: Path) -> None:
-    """Delete the records if a restore wrote them, but ended before it made their log. Raises OSError."""
+    """Delete the records file if it is left from a restore that stopped before it had created the Raft log.
+
+    Raises OSError.
+    """
     if (folder / UNFINISHED).exists():
         delete(folder / FILE)
         for draft in folder.glob(f"{DRAFT}*"):
@@ -106,11 +111,17 @@ def discard_unfinished(folder: Path) -> None:
 
 
 def distrust(folder: Path, problem: str) -> None:
-    """Record that the records file is damaged, so that the next `open_tables` starts afresh. Raises OSError."""
+    """Write a report that the records file is damaged. Raises OSError.
+
+    The next `open_tables` finds the report, and replaces the file with an empty one.
+    """
     with replacing(folder / FINDING) as file:
         file.write(problem.encode())
 
 
 def trust_again(folder: Path) -> None:
-    """Delete the report of damage that `distrust` has written, once the file is replaced. Raises OSError."""
+    """Delete the report of damage that `distrust` has written. Raises OSError.
+
+    Call this after the damaged records file has been replaced.
+    """
     (folder / FINDING).unlink(missing_ok=True)

@@ -60,9 +60,10 @@ class RowTables:
     _is_format_2 = False
 
     def _has_rows(self) -> bool:
-        """Return whether the reading connection sees the tables for rows.
+        """Return whether the tables for rows exist, as seen by the connection that is used for reading.
 
-        It does not see new tables while one of its statements is open.
+        While that connection has an unfinished statement, it does not see tables that the writing connection has just
+        created.
         """
         self._is_format_2 = self._is_format_2 or has_rows(self._reader)
         return self._is_format_2

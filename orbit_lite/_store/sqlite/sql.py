@@ -62,7 +62,10 @@ def put(connection: sqlite3.Connection, start: str, rows: Iterable[tuple[object,
 
 
 def batches(rows: Iterable[Any]) -> Iterator[list[Any]]:
-    """Group rows into lists of about a megabyte. Only the last value of a row may be large."""
+    """Group rows into lists of about a megabyte.
+
+    The size is estimated from the last column of each row, so all other columns must be small.
+    """
     batch, size = [], 0
     for row in rows:
         batch.append(row)

@@ -92,7 +92,8 @@ class SavedHead(NamedTuple):
 
     Attributes:
         owner: The id of the log to which the file belongs.
-        checkpointed: When the row was written, the main file had the entries up to this index without its -wal file.
+        checkpointed: The index of the last log entry that was known to be in SQLite's main file when this row was
+            written. Later entries may have been only in the -wal file.
     """
 
     head: Head
@@ -108,7 +109,10 @@ class SavedHead(NamedTuple):
         return cls(_load_head(document), document["owner"], document.get("checkpointed", 0))
 
     def may_follow(self, index: int) -> bool:
-        """Return whether a -wal file with this metadata can belong to a main file whose last entry is `index`."""
+        """Return whether a -wal file and a main database file can belong together.
+
+        `self` is the metadata found in the -wal file. `index` is the index of the last log entry in the main file.
+        """
         return self.checkpointed <= index <= self.head.index
 
 
@@ -216,9 +220,11 @@ class SqliteTables(RowTables):
         return [actor for (actor,) in self._reader.execute(query, (start, end, limit)).fetchall()]
 
     def export(self, oldest_span: int) -> Iterator[Recent]:
-        """Yield the content of all tables in batches, without results before `oldest_span`.
+        """Yield the content of all tables in batches. The tables must not change meanwhile.
 
-        Nothing may change meanwhile.
+        Args:
+            oldest_span: The number of a period of time. Results of calls that were saved in earlier periods are left
+                out.
         """
         query = "SELECT span, call, actor, entry, result FROM results WHERE span >= ? ORDER BY span DESC"
         execute = self._reader.execute
@@ -240,7 +246,8 @@ class SqliteTables(RowTables):
 
         Args:
             head: The metadata, from `dump_head`.
-            forget_before: Results of earlier spans of time have expired. Each write deletes some of them.
+            forget_before: The number of a period of time. Results of calls that were saved in earlier periods have
+                expired, and each write deletes some of them.
         """
         execute = self._writer.execute
         if self._checkpoint() == range(0):
@@ -291,9 +298,10 @@ class SqliteTables(RowTables):
         """Remove all traces of deleted data from the file, and shrink it. No `write` may run meanwhile.
 
         Args:
-            forget_before: Results of earlier spans of time are deleted.
-            with_answers: Whether to also replace the kept answers of actors without a state. A retry of such a call
-                still does not run again.
+            forget_before: The number of a period of time. Results of calls that were saved in earlier periods are
+                deleted.
+            with_answers: Whether to also erase the saved results of calls to actors that have no state any more. A
+                placeholder replaces each result, so a retry of such a call still does not run again.
 
         Returns:
             What prevented the erasure, or an empty string.
@@ -379,9 +387,10 @@ class SqliteTables(RowTables):
             raise Damaged(f"its pages do not fit together: {finding}")
 
     def adopt(self, owner: str) -> Head:
-        """Check a file from another node, assign it to the log `owner`, and return its metadata.
+        """Take over a records file that was received from another node, and return its metadata.
 
-        Raises Damaged, sqlite3.Error.
+        This checks the file for damage, and records in it that it now belongs to the log with the id `owner`. Raises
+        Damaged, sqlite3.Error.
         """
         head, _ = self.head()
         self.check()
@@ -390,7 +399,11 @@ class SqliteTables(RowTables):
 
 
 def _erased(answer: str | None) -> str | None:
-    """Return the placeholder that a retried call gets in place of a saved result that may contain deleted data."""
+    """Return the placeholder that replaces a call's saved result, which may contain deleted data.
+
+    A retry of the call then gets the placeholder. Results without data, such as `null` or `true`, are returned
+    unchanged.
+    """
     if answer in (None, "", "null", "true", "false", _ERASED_RESULT):
         return answer
     return _ERASED_RESULT if failure_in(answer or "") is None else _ERASED_FAILURE

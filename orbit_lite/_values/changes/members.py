@@ -16,9 +16,10 @@ from orbit_lite.errors import quote
 
 
 def narrowing(tag: str, load: Load) -> Load:
-    """Wrap `load` for a type that may have been in a union, so that it also reads the tagged form `{tag: value}`.
+    """Wrap a type's `load`, so that it also reads values that were saved while the type was a member of a union.
 
-    A value with the tag of another member is refused.
+    A union saves its values as `{tag: value}`, where the tag names the member's type. The wrapper refuses a value whose
+    tag names another type.
     """
 
     def load_narrowed(value: Any, run: Run) -> Any:

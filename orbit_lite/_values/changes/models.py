@@ -32,7 +32,9 @@ class _Reached(BaseException):
 
 
 class Migration:
-    """Applies the aliases and before-validators of a pydantic model or dataclass to JSON that an earlier class saved.
+    """Converts JSON that an earlier version of a pydantic model or dataclass has saved, so that the current class fits.
+
+    It does so by applying the current class's aliases and before-validators.
 
     Args:
         parts: The converters of the class's fields, by name.
@@ -106,7 +108,10 @@ class Migration:
     # ------------------------------------------------------------ validators of the class
 
     def _validated(self, value: Any, run: Run) -> Any:
-        """Run the model's validators on a saved value, and keep only the changes that fill or repair its fields."""
+        """Run the model's before-validators on saved JSON that does not fit the class, and return the resulting JSON.
+
+        Their changes are kept only if they supply missing fields, or repair fields that have the wrong type.
+        """
         if not isinstance(value, dict):
             with suppress(Exception):  # else it is refused as the misfit that it is
                 return self._run_model_validators(deepcopy(value))
@@ -135,7 +140,11 @@ class Migration:
         return {**value, **{name: changed[name] for name in misfits if name in changed}}
 
     def _used_names(self, value: dict[str, Any], changed: dict[str, Any], old_names: list[str]) -> set[str]:
-        """Return the old field names that the validators read: leaving out any of them changes the outcome."""
+        """Return those of `old_names` that the model's validators make use of.
+
+        `old_names` are the saved fields that the current class lacks. Such a field counts as used if the validators
+        give another result without it.
+        """
         first = self._renamed(changed)
         second = self._outcome_without(value, ()) or {}
         steady = [name for name in self._infos if first.get(name) == second.get(name)]  # others hold a time or an id
@@ -147,7 +156,11 @@ class Migration:
         return used
 
     def _adopted(self, value: dict[str, Any], changed: dict[str, Any], used: set[str], run: Run) -> dict[str, Any]:
-        """Merge the fields that the validators produced with the saved fields that they did not use."""
+        """Return the fields to load, after the model's validators have turned the saved fields `value` into `changed`.
+
+        The result has the fields from `changed`. It also keeps the saved fields that are not in `used`, the set of
+        fields that the validators have consumed.
+        """
         fields = {name: item for name, item in value.items() if name not in used}
         changed = self._renamed(changed)
         again = self._outcome_without(changed, used - self._known) or changed
@@ -180,9 +193,9 @@ class Migration:
         return Trial.of(self._parts[name].load, item, run).error is not None
 
     def _fitted(self, name: str, fields: dict[str, Any], saved: dict[str, Any], run: Run) -> Any:
-        """Return a field's JSON, repaired by its validators if it does not fit the field's type.
+        """Return the JSON of the field `name`. If it does not fit the field's type, let validators repair it.
 
-        If no validator changes such a value, it is returned as it is, and loading refuses it later.
+        If the validators leave it unchanged, it is returned although it does not fit. Loading then refuses it later.
         """
         item = fields[name]
         validators = self._field_validators[name]
@@ -203,16 +216,22 @@ class Migration:
 
     def _run_field_validators(self, name: str, fields: dict[str, Any]) -> Any:
         def annotation() -> Any:
-            """Return a TypedDict of the fields, so that a validator learns its field's name and earlier fields."""
+            """Return a TypedDict with the class's field names, in which only the field `name` has validators.
+
+            pydantic then passes the field's name and the values of earlier fields to those validators, as it does in a
+            model.
+            """
             hints = {**dict.fromkeys(self._infos, Any), name: _stopping(self._field_validators[name])}
             return sys.modules["typing_extensions"].TypedDict(self._cls.__name__, hints, total=False)
 
         return self._reaching(name, annotation, deepcopy(fields))
 
     def _reaching(self, name: str | None, annotation: Callable[[], Any], value: Any) -> Any:
-        """Run the user's before-validators on a value, and return what they pass on to pydantic's own validation.
+        """Run the user's before-validators on a value, without pydantic's own validation, and return their output.
 
-        These are the validators of the field `name`, or the validators of the whole class if `name` is None.
+        Args:
+            name: The field whose validators run, or None for the validators of the whole class.
+            annotation: Returns the annotation that has those validators.
         """
         if name not in self._adapters:
             self._adapters[name] = sys.modules["pydantic"].TypeAdapter(annotation())
@@ -224,7 +243,10 @@ class Migration:
 
 
 def _stopping(validators: Sequence[Any]) -> Any:
-    """Return an annotation that runs the validators, and raises _Reached in place of pydantic's own validation."""
+    """Return an annotation with which pydantic runs these validators, but not its own validation.
+
+    Where pydantic's own validation would begin, the exception `_Reached` is raised. It carries the validators' output.
+    """
 
     def stop(value: Any) -> NoReturn:
         raise _Reached(value)
@@ -265,7 +287,10 @@ def _has_early_remark(annotation: Any) -> bool:
 
 
 def _paths_of(info: Any) -> list[list[Any]]:
-    """Return the paths in the input at which a pydantic field's aliases look for its value, in order."""
+    """Return the validation aliases of a pydantic field, in the order in which pydantic tries them.
+
+    Each alias is returned as a path: a list of the keys and indexes that lead to the field's value in the input.
+    """
     if info.validation_alias is None:
         return []
     choices = getattr(info.validation_alias, "choices", [info.validation_alias])

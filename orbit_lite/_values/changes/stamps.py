@@ -59,9 +59,11 @@ def word_for(*names: str) -> str:
 
 
 def count_in(stamp: str | None, owner: str) -> int | None:
-    """Return how many upgrade functions of `owner` a saved value has had, according to the value's stamp.
+    """Return how many upgrade functions had been applied to a saved value, or None if its stamp does not say.
 
-    `owner` is an actor type or a collection. Return None if the stamp does not say.
+    Args:
+        stamp: The record, saved beside the value, of which classes wrote it.
+        owner: The name of the actor type or collection that declares the upgrade functions.
     """
     counts = [word[4:] for word in (stamp or "").split("-") if word[:4] == word_for(owner)]
     return int(counts[0]) if counts and counts[0].isdecimal() else None

@@ -31,14 +31,23 @@ class _Object(dict[str, Any]):
 
 
 class _Tuple(list[Any]):
-    """The JSON of a named tuple, which remembers the tuple that it was written from. It has `_Object`'s attributes."""
+    """The JSON array of a named tuple, with a reference to the tuple from which it was written.
+
+    Attributes:
+        source: The named tuple.
+        known: The JSON of the fields that its class knows.
+    """
 
     source: object
     known: list[Any]
 
 
 def keep(made: object, unknown: Any, run: Run) -> None:
-    """Remember the unknown fields of an object that was read: a dict, or a list for a named tuple."""
+    """Remember the saved fields that the class of the loaded object `made` lacks, so that they can be saved again.
+
+    `unknown` is a dict of those fields, or a list if `made` is a named tuple. They are remembered only for actors'
+    states.
+    """
     if run.use is STATE:
         run.unknown[id(made)] = made, unknown
 
@@ -64,7 +73,10 @@ def with_unknown(source: object, written: Any, run: Run, own: Any = None) -> Any
 
 
 def inherit(old: Any, new: Any, run: Run) -> bool:
-    """Give the unknown fields of objects that a method has removed from a state to the objects that replace them.
+    """Where an actor's method has replaced an object in the state, move the old object's unknown fields to the new one.
+
+    Unknown fields are saved fields that the object's current class lacks. They are kept so that saving does not lose
+    them.
 
     Args:
         old: The JSON of the state before the method.

@@ -41,10 +41,11 @@ def has_had(owners: Owners, stamp: str | None) -> bool:
 
 
 def objects_in(value: Any) -> dict[int, tuple[object, str]]:
-    """Return each JSON object within a value together with its text, by its `id`, for `Run.as_saved`.
+    """Return a map from the `id` of each JSON object within a value to that object and its JSON text.
 
-    Call this before an upgrade function runs. The value's stamp, which records the classes that wrote it, still holds
-    for the objects that the upgrade leaves unchanged.
+    Call this before an upgrade function runs, and store the result in `Run.as_saved`. The texts later show which
+    objects the upgrade has left unchanged. The value's stamp, which records the classes that wrote it, stays valid for
+    those.
     """
     return {id(part): (part, write_json(part)) for _, part in parts_of(value) if isinstance(part, dict)}
 
@@ -90,7 +91,10 @@ def upgrading(cls: type, load: Load) -> Load:
 
 
 def _lacking(cls: type, owners: Owners, stamp: str | None) -> Sequence[Upgrade]:
-    """Return the upgrades that a value lacks according to its stamp. Raises Misfit if a newer class wrote it."""
+    """Return the upgrade functions that have yet to be applied to a saved value.
+
+    The value's `stamp` records how many were applied. Raises Misfit if that is more than this program knows.
+    """
     found = []
     for owner, upgrades in owners.items():
         if (done := count_in(stamp, owner)) is not None and done > len(upgrades):
@@ -133,7 +137,11 @@ def _applied(fields: Any, upgrade: Upgrade, names: Collection[str]) -> Any:
 
 
 def _without_changes(old: Any, new: Any) -> Any:
-    """Return the JSON value `old` without the members whose value differs in `new`; `...` if it differs as a whole."""
+    """Return the parts of the JSON value `old` that `new` has not overwritten.
+
+    From objects, the members that have another value in `new` are removed, recursively. If any other kind of value
+    differs, such as a number, the result is `...` (Ellipsis).
+    """
     if isinstance(old, dict) and isinstance(new, dict):
         members = {name: _without_changes(item, new.get(name, item)) for name, item in old.items()}
         return {name: item for name, item in members.items() if item is not ...}

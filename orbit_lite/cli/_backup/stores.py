@@ -138,10 +138,12 @@ def backup(data_dir: Path, file: Path, *, everything: bool, as_json: bool) -> in
 @paused_option
 @json_option
 def restore(*, file: Path, as_json: bool, **options: Any) -> None:
-    """Create a store from the backup FILE, as `orbit-lite restore` does, also for several founders.
+    """Create a node's store from the backup FILE, as `orbit-lite restore` does.
 
-    Pass the same options that you will pass to `serve`. Either restore the same file on each founding node, or restore
-    it on one node and let the other nodes join. An existing store is never changed.
+    This command also works for a cluster that several nodes found together. Either restore the same file on each
+    founding node, or restore it on one node and let the other nodes join.
+
+    Pass the same options that you will pass to `serve`. An existing store is never changed.
     """
     restore_node(file, None, as_json=as_json, **options)
 

@@ -191,7 +191,10 @@ def _transfers(samples: Sequence[Sample]) -> Iterator[_Transfer]:
 
 
 def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
-    """Yield the label and text of `status`'s line about the directory, if that is in etcd or PostgreSQL."""
+    """Yield the line about the directory of actors that the command `status` prints, as (label, text).
+
+    Yield nothing unless the directory is kept in etcd or PostgreSQL.
+    """
     family = "orbit_directory_"
     counts = {
         sample.labels.get("state", sample.name.removeprefix(family)): f"{sample.value:,.0f}"

@@ -35,7 +35,9 @@ __all__ = ["rebalance"]
 def rebalance(*, dry_run: bool, rate: int, include: tuple[str, ...], node: Remote, as_json: bool) -> int:
     """Move actors to nodes that have joined. Nodes also do this by themselves, slowly.
 
-    An actor moves between two calls, and its waiting calls follow it. Actors that keep their state only in memory stay.
+    An actor moves only while none of its calls is running. Its waiting calls follow it to the new node. Actors that
+    keep their state only in memory are not moved.
+
     Ctrl-C stops the moves; run the command again to resume. The exit status is 1 if a node failed.
     """
     from orbit_lite._admin.clients import members_of

@@ -96,7 +96,8 @@ def resolve(*, id: str, outcome: str | None, reason: str, node: Remote, as_json:
 
     Other participants may have received the opposite outcome from the coordinator: check them first.
 
-    A transaction that this cluster coordinates can only be aborted. Its function may then run again.
+    A transaction that this cluster coordinates can only be aborted. The application's function that ran in the
+    transaction may then be retried.
     """
     if outcome is None:
         raise click.UsageError("say --commit or --abort")

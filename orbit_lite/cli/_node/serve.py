@@ -159,7 +159,10 @@ def _is_in_memory(config: NodeConfig) -> bool:
 
 
 def _with_disk(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with a data folder added if the state would otherwise be lost by `--reload`."""
+    """Return the configuration for `serve --reload`, whose restarts must not lose the state of actors.
+
+    If the state would be kept only in memory, a data folder is added. Otherwise the configuration is unchanged.
+    """
     if not _is_in_memory(config):
         return config
     folder = Path(f"reload-{config.port}.orbit")

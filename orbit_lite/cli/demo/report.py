@@ -68,7 +68,11 @@ class Report:
 
     @property
     def counts(self) -> dict[str, int]:
-        """How many rows were done, were refused, were bad, and have failed."""
+        """The number of input rows with each outcome.
+
+        The keys are "done", "refused" (by the bank), "bad" (the row is no valid transfer) and "failed" (outcome
+        unknown).
+        """
         result = self.result
         done = result.ended - len(result.refused) - len(result.failed)
         bad = len(self.sheet.rejections)

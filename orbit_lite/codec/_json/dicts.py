@@ -205,7 +205,10 @@ def _short_way(field: FieldPlan) -> tuple[type | None, Callable[[Any], Any] | No
 
 
 def _is_chosen(member: FieldPlan, state: Mapping[str, Any]) -> bool:
-    """Return whether a field is the current member of its oneof. A constructor may have stored other members too."""
+    """Return whether a field is the member of its oneof that is set.
+
+    The field's value does not show this, because a constructor may have stored values for several members.
+    """
     return bool(state["_group_current"][member.oneof] == member.name)
 
 

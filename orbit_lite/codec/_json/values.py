@@ -183,7 +183,10 @@ def read_key(kind: str, name: Any) -> Any:
 
 
 def unexpected(expected: str, value: Any) -> ValueError:
-    """Return the error for an unexpected value. It quotes text and numbers, and only names lists and objects."""
+    """Return the error "expected …, found …" for a JSON value of the wrong kind.
+
+    The message shows a string or a number itself. For a container, it says only "a list" or "an object".
+    """
     match value:
         case None | bool():
             found = {None: "null", True: "true", False: "false"}[value]

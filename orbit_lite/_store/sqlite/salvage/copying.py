@@ -233,7 +233,7 @@ class Copy:
                 self._note(actor, "it may lack collections or runs")
 
     def _copy_rows(self) -> Counter[bytes]:
-        """Copy the intact rows, and return their number for each space."""
+        """Copy the intact rows, and return how many were copied for each row space (named group of rows), by its id."""
         counts = Counter[bytes]()
         for row in self._file.all_rows("rows", _ROW):
             try:
@@ -251,9 +251,10 @@ class Copy:
         return counts
 
     def _spaces_with_lost_keys(self, spaces: Mapping[bytes, StoredSpace]) -> set[bytes]:
-        """Return the ids of the row spaces that have lost rows, among the spaces that store no count of their rows.
+        """Return the ids of the row spaces (named groups of rows) that have lost rows.
 
-        A row is lost if SQLite's index lists it, but it was not copied.
+        This checks only the spaces that store no count of their rows. A row counts as lost if SQLite's index of the
+        table lists it, but it was not copied.
         """
         uncounted = {space_id for space_id, space in spaces.items() if space.size is None}
         lacking = set[bytes]()
@@ -279,7 +280,10 @@ class Copy:
         return owners
 
     def _gaps_in_spaces(self) -> Iterator[tuple[str, str]]:
-        """Yield each range of actors in which the table `spaces` is damaged, as the intact actors on both sides."""
+        """Yield a pair of actor names for each damaged stretch of the table `spaces`, which is sorted by actor.
+
+        The pair names the last intact actor before the damage, and the first intact actor after it.
+        """
         previous = ""
         has_gap = False
         for row in self._file.rows("spaces"):

@@ -27,10 +27,11 @@ class Salvaged:
     """The result of salvaging a data folder.
 
     Attributes:
-        path: A records file with all that could be read.
-        losses: Descriptions of the losses for which the folder cannot name the actors.
-        damaged: For each actor that is missing from that file, or may be wrong or incomplete in it, the reason.
-        undecided: How many entries were left out, because the member does not know them to be committed.
+        path: A new records file with all data that could be read.
+        losses: Descriptions of the losses for which it is unknown which actors they affect.
+        damaged: The actors that are missing from the new file, or may be wrong or incomplete in it, each with the
+            reason.
+        undecided: How many log entries were left out, because the folder does not show that Raft has committed them.
         is_in_database: Whether the cluster has moved its records to PostgreSQL.
     """
 
@@ -130,7 +131,10 @@ def _rebuild(file: PageFile | None, saved: SavedHead | None, log: SalvagedLog, p
 
 
 def _apply_log(replay: Replay, log: SalvagedLog, losses: Losses) -> int:
-    """Apply the committed entries that the records lack. Return how many entries were left out as undecided."""
+    """Apply the committed log entries that are newer than the salvaged records.
+
+    Return how many further entries were left out, because they are not known to be committed.
+    """
     applied = replay.head.index
     gaps = list(_gaps(log, applied))
     for gap in gaps:
@@ -155,7 +159,10 @@ def _apply_log(replay: Replay, log: SalvagedLog, losses: Losses) -> int:
 
 
 def _gaps(log: SalvagedLog, applied: int) -> Iterator[range]:
-    """Yield the ranges of entries after `applied` that may have changed records, and that the log lacks."""
+    """Yield the ranges of log indexes after `applied` whose entries are missing from the salvaged log.
+
+    Missing entries that are known not to have changed any actor's record are left out.
+    """
     needed = log.needed.get(ACTORS, 0)
     for first, last in ((applied + 1, needed), (max(applied, log.snapshot_index) + 1, log.last)):
         expected = first

@@ -7,17 +7,20 @@ from dataclasses import dataclass, field
 
 @dataclass
 class Losses:
-    """What a salvage could not read, and why.
+    """What could not be read from a damaged data folder, and why.
 
     Attributes:
-        general: Descriptions of the losses for which the folder cannot name the actors.
+        general: Descriptions of the losses for which it is unknown which actors they affect.
         actors: For each actor that may be wrong or incomplete, the reason.
-        states: The actors whose saved state is damaged. A later state in the log heals that.
-        spaces: The ids of the spaces that lack rows. That matters only if an actor still has the space in the end.
-        lacks_records: Actors may be missing or outdated without being named.
-        lacks_outcomes: Some results of transactions are missing. The rules need them to refuse some commits.
-        lacks_index_keys: Some index keys are missing. The rules need them to refuse a duplicate unique key.
-        lacks_rows: Some rows are missing, which may be parts of a large commit.
+        states: The actors whose saved state is damaged. An actor is removed from this set if the log has a later state.
+        spaces: The ids of the row spaces (named groups of rows) that have lost rows. The loss is harmless if a later
+            log entry deletes the space.
+        lacks_records: Actors that are not listed here may be missing or outdated, too.
+        lacks_outcomes: Some outcomes of transactions are missing. So replaying the log may accept a commit that the
+            cluster has refused.
+        lacks_index_keys: Some index keys are missing. So replaying the log may accept a duplicate key in a unique
+            index.
+        lacks_rows: Some rows are missing. They may have held parts of a large commit that spans several log entries.
     """
 
     general: list[str] = field(default_factory=list)

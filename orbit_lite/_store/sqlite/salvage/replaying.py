@@ -21,7 +21,10 @@ _BATCH_BYTES: Final = 4 << 20
 
 
 class Replay(RecordsState):
-    """Applies log entries to salvaged records, and notes which actors are in doubt. Its methods raise sqlite3.Error."""
+    """Applies log entries to the records that were salvaged from a damaged folder.
+
+    It notes in `losses` which actors may be wrong afterwards. Its methods raise sqlite3.Error.
+    """
 
     def __init__(self, tables: SqliteTables, head: Head, losses: Losses) -> None:
         super().__init__(tables, head)
@@ -36,7 +39,7 @@ class Replay(RecordsState):
         self._losses.lacks_records = True
 
     def take(self, index: int, data: bytes) -> None:
-        """Apply an entry. Raises ParseError for one of a later release."""
+        """Decode and apply a log entry. Raises ParseError if a later release wrote the entry in an unknown format."""
         entry = read_entry(data)
         self.apply(index, entry)
         may_lack_parts = self._has_skipped or self._losses.lacks_rows
