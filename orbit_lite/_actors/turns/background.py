@@ -180,7 +180,8 @@ class BackgroundTasks:
     def restore(self) -> None:
         """Roll the actor's state back to how the last successful call left it.
 
-        If the state is unchanged and background tasks may refer to it, the same object stays in place.
+        A rollback normally replaces the state object, which would leave background tasks with references to an outdated
+        object. So while such tasks may exist, a state that has not changed is not replaced.
         """
         if not self._commits.is_alive:
             return

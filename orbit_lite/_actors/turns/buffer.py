@@ -153,11 +153,12 @@ class Gaps:
 
 @dataclass(slots=True)
 class Tally:
-    """Counts the rows of a space (a named group of rows), from the stored count and the buffered writes.
+    """Counts the rows of a space (a named group of an actor's rows), including the writes that are still buffered.
 
-    The space must have no floor, which is a key below which all rows are deleted.
+    The count starts from the number of rows in the store. A buffered write does not say whether it has added a row or
+    replaced one, so the store must be asked whether it has each written key.
 
-    A write does not say whether its row existed before, so the store must be asked about each written key.
+    Do not use this for a space with a floor: a key below which all rows count as deleted.
 
     Attributes:
         version: the version of the record whose rows were counted, or None if the buffer hides all stored rows.
@@ -183,11 +184,17 @@ class Tally:
         return cls(page.version, page.count or 0, unknown=view.changed())
 
     def question(self) -> Sequence[bytes]:
-        """Return the next keys to read from the store. Pass the resulting page to `learn`."""
+        """Return the next batch of written keys for which it is still unknown whether the store has a row.
+
+        The caller reads these keys from the store, and passes the result to `learn`.
+        """
         return list(islice(self.unknown, PAGE_ITEMS))
 
     def learn(self, page: RowPage) -> None:
-        """Update the count from a page that shows which written rows are stored. It must have the tally's version."""
+        """Update the row count with the store's answer to `question`: which of the written keys have a stored row.
+
+        The page must have been read at `version`, the version of the actor's record from which the count has started.
+        """
         for key, value in page.rows:
             if key in self.unknown:
                 self.counted[key] = value is not None
@@ -206,13 +213,16 @@ class Tally:
 class WriteBuffer:
     """The changes to one actor's rows that the store may not have yet.
 
-    The constructor takes the header of each space of rows, as the activation's claim returned it.
+    A change is *pending* until its commit starts, and then *in flight* until the store has it. Rows are organized in
+    named groups, called spaces. The constructor takes each space's header (its metadata), as it was saved when the
+    actor was activated.
 
     Attributes:
-        lock: taken by code that may run at the same time as the thread of a blocking method.
-        kept: the pending changes of the calls that have succeeded.
+        lock: must be held by code that may run while a blocking method uses the buffer from its thread.
+        kept: the part of the pending changes that successful calls have made.
         tallies: the row count of each space, including the pending changes. Writes keep it up to date.
-        gaps: the empty key ranges, by space and by whether the pending changes count. Writes keep them up to date.
+        gaps: the key ranges that are known to have no rows. Each space has an entry for reads that see the pending
+            changes, and one for reads that do not. Writes keep them up to date.
         bytes_in_flight: an estimate of the memory that the changes in flight take.
     """
 
@@ -260,14 +270,18 @@ class WriteBuffer:
             layer.apply(changes[space])
 
     def covers(self, space: str, page: RowPage) -> bool:
-        """Return whether a page of stored rows is still usable: the buffer has all changes that the page lacks."""
+        """Return whether a page of rows that was read from the store earlier can still be used.
+
+        A reader gets the current rows by applying the buffered changes to the page. That fails once the buffer has
+        dropped a committed change that is newer than the page.
+        """
         return page.version >= self._dropped.get(space, 0)
 
     # ------------------------------------------------------------ pending changes
 
     @property
     def has_pending(self) -> bool:
-        """Whether anything was written since the last accepted change."""
+        """Whether the buffer has changes to rows whose commit has not started yet."""
         return bool(self._pending)
 
     @property
@@ -276,12 +290,15 @@ class WriteBuffer:
         return self._savepoint is not self.kept
 
     def problem_with(self, space: str, change: SpaceChange, *, share: int = 1) -> str:
-        """Describe the limit that the pending changes would exceed with this change added, or return "" if they fit.
+        """Check whether one more change would make the uncommitted changes exceed the limits on their rows and bytes.
 
         Args:
-            space: the space that the change writes to.
+            space: the name of the group of rows that the change writes to.
             change: the change to check.
-            share: divides the limits; 2 allows half of them.
+            share: the limits are divided by this number, so 2 allows half as much.
+
+        Returns:
+            A message that names the exceeded limit, or "" if the change fits.
         """
         count, size = len(change.rows), size_of(change.rows)
         for name, layer in self._pending.items():
@@ -333,7 +350,10 @@ class WriteBuffer:
                 self._savepoint = savepoint
 
     def keep(self) -> None:
-        """Remember the pending changes as those of successful calls, so that a later failed call does not undo them."""
+        """Note that a call has succeeded: save a snapshot of all uncommitted changes in `kept`.
+
+        If a later call fails, the buffer is rolled back only as far as this snapshot.
+        """
         self.kept = self.savepoint()
 
     def roll_back(self) -> None:
@@ -364,7 +384,7 @@ class WriteBuffer:
             self.kept = NO_CHANGES
 
     def committed(self, version: int) -> None:
-        """Note that the store has this version, and forget the changes up to it."""
+        """Drop the buffered changes up to `version` of the actor's record, because the store has now committed them."""
         while self._in_flight and self._in_flight[0][0] <= version:
             with self.lock:
                 dropped, changes, size = self._in_flight.pop(0)

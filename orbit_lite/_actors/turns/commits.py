@@ -71,12 +71,14 @@ class Commits:
         self.accept(change)
 
     def try_out(self, change: Change, running: Sequence[Any], decide: Callable[[Change | None], object]) -> None:
-        """Start a commit that the store may refuse for a unique key. Until the store decides, it is `undecided`.
+        """Start a commit that the store may refuse, because another actor may have the same key in a unique index.
+
+        Until the store has answered, the attribute `undecided` holds the commit's task.
 
         Args:
-            change: the change to commit. Nothing builds on it yet.
-            running: the turns in progress, which keep the actor busy until the decision.
-            decide: is called with the change if the store takes it, or with None if the store refuses it.
+            change: the change to commit. Unlike with `add`, later calls do not see it yet.
+            running: the turns in progress. They keep the actor busy until the store has answered.
+            decide: is called with the change if the store commits it, or with None if the store refuses it.
         """
 
         def decided(commit: asyncio.Future[None]) -> None:
@@ -95,7 +97,11 @@ class Commits:
         self.undecided.add_done_callback(decided)
 
     async def _once_ready(self, commit: Awaitable[None], change: Change, running: Sequence[Any]) -> None:
-        """Wait for a commit, and repeat it while a unique index is being filled. The method runs only once."""
+        """Wait for a commit, and send it again while the store refuses it because a unique index is still being built.
+
+        Only the commit is repeated, not the actor's method that has made the change. Raises IndexNotReady if the index
+        is not ready in time.
+        """
         now = self._host.loop.time
         keys = self._activation.keys
         pause = _FIRST_PAUSE
@@ -116,7 +122,10 @@ class Commits:
         return await commit
 
     def accept(self, change: Change) -> None:
-        """Notify the observer of a change that is committed or being committed, and let later calls build on it."""
+        """Make a change the actor's current version in memory, so that later calls continue from it.
+
+        The change's commit must have started, but need not be durable yet. The observer, if any, is notified first.
+        """
         if self.observer is not None:
             self.observer.note(change, self.last, self._state.deleted_rows)
         self._activation.accept(change, now=self._host.loop.time)

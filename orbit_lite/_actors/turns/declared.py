@@ -120,7 +120,10 @@ class Declared:
 
     @cached_property
     def keys(self) -> Keys:
-        """The encoder and decoder of a dict's keys. Raises ConfigurationError if their type cannot be saved."""
+        """The object that converts a dict's keys to bytes and back.
+
+        Raises ConfigurationError if keys of the annotated type cannot be saved.
+        """
         return keys_of(self._arguments[0])
 
     @cached_property
@@ -180,7 +183,11 @@ class Declared:
         return name_of(self._arguments[0])[:60]
 
     def dict_header(self, key: bytes) -> bytes:
-        """Return the header to save for a dict, with its first key as the sample of the keys' type."""
+        """Return the header (the saved metadata) of a durable dict whose first key is `key`.
+
+        The header names the annotated type of the keys, and contains `key` as a sample. If the annotation changes
+        later, `check_header` uses the sample to test whether the saved keys can still be read.
+        """
         sample = key if len(key) <= _LONGEST_SAMPLE else key[:1]
         return json.dumps(["dict", self._key_type, sample.hex()], ensure_ascii=False).encode()
 
@@ -213,12 +220,12 @@ class Declared:
 
 
 def _upgraded(names: Sequence[str] | None, fields: dict[str, Any], upgrade: Upgrade) -> dict[str, Any]:
-    """Apply an upgrade function to the JSON of a collection's value.
+    """Migrate a saved value of a collection with the user's upgrade function, and return it as {"value": ...}.
 
     Args:
-        names: the fields of today's value class, or None if the values have no fields.
-        fields: the saved JSON object, whose only member is "value".
-        upgrade: the user's function.
+        names: the field names of the value's class in the running code, or None if the values have no fields.
+        fields: the saved JSON, in the form {"value": ...}.
+        upgrade: the user's function. It gets the value without that wrapper.
     """
     value = fields["value"]
     if names is not None and isinstance(value, dict):

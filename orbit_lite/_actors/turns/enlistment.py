@@ -71,7 +71,11 @@ class Enlistment:
         self._end()
 
     def abort(self) -> None:
-        """End the attempt, because its turn has failed. If its commit is proposed, the method must not run again."""
+        """End this attempt at a transaction, because the actor's method that has begun the transaction has failed.
+
+        If the transaction has already proposed its commit, it is too late to abort it, and its changes may take effect.
+        The method's call is then flagged, so that the method does not run again.
+        """
         self.turn.call.has_counted |= self._is_locked and self._is_proposed and self._counts
         self._wound()
         self.leave()

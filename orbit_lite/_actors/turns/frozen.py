@@ -19,7 +19,10 @@ _CONTAINERS = (list, dict, set, deque, bytearray)
 
 
 def refuse_change(*_: object, **__: object) -> NoReturn:
-    """Raise the error for a change that cannot be saved. Log it, too: it may end a task that nobody awaits."""
+    """Raise CommitRefused, because a task has tried to change a read-only copy of the actor's state.
+
+    A warning is logged too. The error may end a background task that nobody awaits, and would then go unnoticed.
+    """
     _log.warning("a task of %s gets CommitRefused: it cannot change the actor now", current_call.get() or "a method")
     raise CommitRefused(
         "this task cannot change the actor now: its method or transaction has failed or only reads, another call or a "

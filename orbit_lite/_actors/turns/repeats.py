@@ -31,10 +31,11 @@ def is_chosen(call_id: str) -> bool:
 
 
 def method_note_id(call_id: str) -> str | None:
-    """Return the id under which the store keeps the name of a call's method.
+    """Return the id of the stored entry that records which method a call has called, or None.
 
-    Return None unless the caller has chosen an idempotency key or the call's id. For a call with an idempotency key,
-    the result is the id of the key reservation, the entry that shows that the key is used.
+    The entry serves to detect a caller that reuses an id for another method. So the result is None unless the caller
+    has chosen the call's id or an idempotency key. With an idempotency key, the entry is the key reservation, which
+    also shows that the key is used.
     """
     return METHOD_OF + call_id if is_chosen(call_id) else reservation_id(call_id)
 
@@ -60,7 +61,11 @@ class Repeats:
         return repeats
 
     def is_new(self, call_id: str) -> bool:
-        """Return whether a call that claims to be a first attempt is certain not to have been answered before."""
+        """Return True if it is certain, without a read from the store, that the actor has not answered this call yet.
+
+        Use it only for a call that is sent as a first attempt. Even such a call may be a duplicate, as when a proxy
+        sends a message twice.
+        """
         if (parts := _NUMBERED(call_id)) is None:
             return call_id[0] == "@"  # only nodes make these, and they know their attempts
         return int(parts[2]) > self._floors.get(parts[1], math.inf) and call_id not in self._recent
@@ -80,18 +85,21 @@ class Repeats:
         return call_id in self._recent or not (self._forgotten is None or self._forgotten.done())
 
     def missing_note(self, call_id: str) -> str | None:
-        """Return the id under which the store has the highest call number of this call's caller, for `learn`.
+        """Return the id of the stored entry that must be read before `is_new` can judge this call, or None.
 
-        Return None if that number is already known, or if the call is not numbered.
+        Callers number their calls, and the entry holds the highest number that the actor has answered for this caller.
+        Read the entry, and pass it to `learn`. The result is None if that number is already known, or if the call's id
+        has no number.
         """
         return NOTE + parts[1] if (parts := _NUMBERED(call_id)) and parts[1] not in self._highest else None
 
     def learn(self, note: str, answer: str | None) -> None:
-        """Remember a caller's highest call number, as read from the store.
+        """Remember the highest call number that the actor has answered for a caller, as read from the store.
 
         Args:
-            note: the id that `missing_note` returned.
-            answer: the text saved under that id, if any. If the number was erased, any call may have an answer.
+            note: the id of the stored entry, which `missing_note` has returned.
+            answer: the entry's text, or None if there is no entry. A text that is no number means that the number was
+                erased. Then no call of this caller counts as certainly new.
         """
         caller = note.removeprefix(NOTE)
         self._highest[caller] = self._floors[caller] = (
@@ -101,10 +109,12 @@ class Repeats:
     def to_save(
         self, call: ActorCall, answer: str, methods: Mapping[str, Method]
     ) -> tuple[Mapping[str, str], Mapping[str, str]]:
-        """Remember that a call is answered, and return the entries to save for it.
+        """Remember that a call is answered, and return the entries to store so that a repeat of it is recognised.
+
+        The entries are the answer itself, and notes such as the caller's highest call number or the method's name.
 
         Returns:
-            The arguments `answers` and `repeated` of the `Change` that saves the answer.
+            Two mappings from id to text, for the fields `answers` and `repeated` of the `Change` that is committed.
         """
         if not call.id:
             return {}, {}

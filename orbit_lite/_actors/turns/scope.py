@@ -43,10 +43,11 @@ class Joined(Protocol):
 
         Args:
             transaction: the id of the nested transaction.
-            result: None to begin it, or its result as JSON text to end it.
+            result: None to begin the nested transaction. To end it, its result as JSON text.
 
         Returns:
-            The outcome known for the id. If it has committed, or has ended in this attempt, nothing begins.
+            What is known about a transaction with this id. If such a transaction has already committed, or has already
+                ended in this attempt at the outer transaction, no new transaction begins.
         """
         ...
 
@@ -170,6 +171,9 @@ def refuse_stream(owner: object, reference: AddressableReference, method: str) -
 
 
 def refuse_query(owner: object) -> None:
-    """Raise InvalidQuery inside a transaction of this node or client, whose locks could not keep a result true."""
+    """Raise InvalidQuery if the running code is inside a transaction of `owner`, a node or client.
+
+    A transaction locks only single actors, so it could not keep a query's result from changing before the commit.
+    """
     if scope_of(owner) is not None:
         raise InvalidQuery("a query cannot be part of a transaction: find the actors first, and check each one inside")

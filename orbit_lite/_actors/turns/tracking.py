@@ -43,11 +43,13 @@ _CONTAINERS = (list, dict, set, deque, bytearray, Mapping, StateCodec, Run)
 
 @dataclass(eq=False, repr=False, slots=True)
 class Tracked:
-    """The Python value of a collection's row, which is watched for changes in place.
+    """The Python object for one value of a durable collection, watched so that changes in place are noticed.
+
+    A change is detected by encoding the object again and comparing the bytes.
 
     Attributes:
-        written: the value's bytes when it was last compared.
-        may_be_in_state: the value, or a part of it, may also be part of the actor's state.
+        written: the bytes from the last comparison.
+        may_be_in_state: the actor's `state` may also refer to the object, or to a part of it.
     """
 
     declared: Declared
@@ -94,10 +96,10 @@ class Live:
         self._snapshot: tuple[list[Any], Snapshot | None] | None = None
 
     def add(self, tracked: Tracked) -> None:
-        """Watch a row's value for changes in place, if it is mutable.
+        """Start to watch a collection's value for changes in place, if it is mutable.
 
-        A value that was saved with fields which its class does not know is tracked too, so that a value which replaces
-        it inherits these fields.
+        An immutable value is tracked too if its saved form has fields that its class does not declare. If the program
+        replaces that value, the new value is then saved with those fields, so that they are not lost.
         """
         if tracked.can_change or tracked.codec.has_unknown:
             self.values[tracked.declared.space, tracked.key] = tracked
@@ -105,11 +107,12 @@ class Live:
             self._has_new, self._snapshot = True, None
 
     def make_room(self, save: Callable[[Tracked], None], *, is_reading: bool = False) -> None:
-        """If many values were added, `save` and stop tracking the values that no code refers to any more.
+        """Limit memory: once many values were added, stop tracking the values that no other code refers to.
 
         Args:
-            save: handles a value that may have changed.
-            is_reading: no change would be saved anyway, so PyPy may drop values that are still used.
+            save: is called with each such value before it is dropped, since the value may have changed.
+            is_reading: the turn is read-only, so none of its changes would be saved. An interpreter without reference
+                counts (PyPy) cannot tell which values are in use, and then drops them all.
         """
         if self._room < 0:
             self._snapshot = None
@@ -148,7 +151,10 @@ class Live:
 
 
 class Kept:
-    """The row values that user code may still refer to after their turn. A change to such a value is an error."""
+    """Watches the collection values that user code may still refer to after the turn that used them has ended.
+
+    A change to such a value can no longer be saved or rolled back with that turn, so it is reported as an error.
+    """
 
     __slots__ = ("_added", "_new", "_values", "_watched")
 
@@ -180,10 +186,13 @@ class Kept:
         _forget(self._values, space, change, dropped)
 
     def sweep(self, state: object, *, is_last: bool = False) -> list[Tracked]:
-        """Return the values that have changed, and stop tracking the values that are unused or part of the state.
+        """Return the tracked values that have changed, and stop tracking the values that need no more watching.
 
-        It compares the new values and a rotating share of the others, so that its cost follows what the last turns have
-        touched. With `is_last`, it compares all values.
+        A value needs no more watching if no other code refers to it, or if it has become a part of the actor's `state`.
+
+        One call compares all values that were added since the last call, but only some of the older values, which take
+        turns. So the cost depends on what recent turns have used, not on the total. With `is_last`, all values are
+        compared.
         """
         if not self._values and not self._new:
             return []
@@ -214,9 +223,10 @@ class Kept:
         return changed
 
     def changed(self) -> list[Tracked]:
-        """Return the tracked row values that have changed since the last `sweep`.
+        """Return the tracked collection values that were changed in place since their last comparison.
 
-        Only the values that this sweep compared, and the values added after it, are checked.
+        This does not check all tracked values. It checks only the values that the last call of `sweep` has compared,
+        and the values that were added since.
         """
         rows = [*self._watched, *self._new]
         return [tracked for row in rows for tracked in self._values.get(row, ()) if tracked.take_change()]
@@ -274,9 +284,10 @@ def _parts(*roots: object) -> tuple[dict[int, object], dict[int, int]]:
 
 
 def _outside_references(found: tuple[dict[int, object], dict[int, int]]) -> dict[int, int]:
-    """Return, for each object that `_parts` found, the number of references from outside those objects.
+    """Count how often other code refers to each of the objects that `_parts` has found. Return the counts by `id`.
 
-    The numbers include the references that the counting itself takes.
+    References among those objects are not counted. The temporary references that the counting itself creates are
+    counted, so even an unused object has a count above 0; see `_own_references`.
     """
     parts, counts = found
     return {part: count - counts[part] for part, count in zip(parts, map(sys.getrefcount, parts.values()), strict=True)}

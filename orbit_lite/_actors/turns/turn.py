@@ -65,7 +65,10 @@ class DurableTurn:
         self.turns = state.host.instance.context.recorder = Turns(state, records, guards)
 
     def save_defaults(self, *, has_record: bool) -> None:
-        """Commit the initial state, whose default values would differ in the next activation. Raises OrbitError."""
+        """Commit the state right after the actor's activation, to fix its default values. Raises OrbitError.
+
+        This is needed if a default, such as a random id, would be different in the next activation.
+        """
         self._activation.keep(self._state.written())
         if self._activation.keys is not None and has_record:  # as when an index is filled, it takes no value
             self._activation.keys.accept(self._activation.state)
@@ -94,7 +97,10 @@ class DurableTurn:
         return self.run(call, method, begin())
 
     def _is_new(self, call: ActorCall, method: Method) -> bool:
-        """Return whether a call with an id may run without first looking for a saved answer."""
+        """Return whether a call may run at once, without a check whether the store has an answer to it already.
+
+        That holds for a first attempt, if its method only reads or if the actor has certainly not answered its id.
+        """
         is_first = not call.attempt and call.id not in self._activation.repeated
         return is_first and (method.is_read_only or self._repeats.is_new(call.id))
 
@@ -128,9 +134,10 @@ class DurableTurn:
         return result
 
     def within_turn(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> Awaitable[object]:
-        """Run a call with an idempotency key as the last part of the running turn, instead of in a turn of its own.
+        """Run a call that has an idempotency key inside the running turn, instead of giving it a separate turn.
 
-        The call's answer is saved with that turn's change. The turn may belong to a transaction.
+        The call must be the last thing that the turn does. Its answer is saved together with the turn's changes. This
+        also works if the turn is a part of a transaction.
         """
         return work if method.is_read_only else self._perform_once(call, method, work, is_inner=True)
 
@@ -200,7 +207,11 @@ class DurableTurn:
             raise
 
     def keep_failure(self, call: ActorCall, error: BaseException) -> None:
-        """Save the error of a repeated call as its answer, so that a delayed earlier attempt cannot run after it."""
+        """Save the error of a failed call as its answer, if the call is a retry or its caller has chosen its id.
+
+        An earlier attempt at the same call may still be on its way. It then finds the saved error, instead of running
+        the method after the caller was told that the call has failed.
+        """
         if not (_is_always_kept(call) and self.turns.commits.is_alive) or (call.is_reading and method_note_id(call.id)):
             return
         if call.has_met_outage:  # a repetition must run again, and so may a delayed attempt
@@ -243,7 +254,10 @@ class DurableTurn:
         await self._decision(turn)
 
     async def _decision(self, turn: Turn) -> None:
-        """Wait until the store has accepted the turn's new values of unique fields. Raises OrbitError if it refuses."""
+        """Wait for the store's answer if the turn's commit gives a new value to a field with a unique index.
+
+        Raises OrbitError if the store refuses the commit, as it does if another actor has that value.
+        """
         try:
             if self.turns.commits.undecided is not None:
                 await asyncio.shield(self.turns.commits.undecided)
@@ -302,11 +316,12 @@ class DurableTurn:
     # ------------------------------------------------------------ transactions
 
     def tentative(self, *, has_returned: bool) -> Change:
-        """Return the uncommitted change of the transaction that has locked the actor. Raises CommitRefused.
+        """Return what the transaction that has locked this actor has changed in it so far. Raises CommitRefused.
 
         Args:
-            has_returned: the transaction's call has returned. If it has failed or still runs, the change only says
-                which version the call has read.
+            has_returned: whether the transaction's call of this actor has returned. If that call has failed or still
+                runs, the returned `Change` writes nothing. It only names the version of the actor that the call has
+                read.
         """
         self.turns.commits.check_alive()
         activation = self._activation
@@ -315,9 +330,10 @@ class DurableTurn:
         return Change(activation.actor, activation.epoch, activation.version, activation.version)
 
     def propose(self, turn: Turn, *, is_commit: bool) -> Change:
-        """Return the turn's changes to the actor so far, for the commit of a transaction that the turn has begun.
+        """Return the changes that a running method has made to its actor so far, as a `Change`.
 
-        See `OwnActor.written`.
+        The method has begun a transaction, and that transaction's commit will include these changes. See
+        `OwnActor.written`.
         """
         call = turn.call
         state = self._checked(turn)
@@ -367,10 +383,11 @@ class DurableTurn:
         return state
 
     def _keep(self, turn: Turn, call: ActorCall | None, result: object) -> None:
-        """Commit a turn's changes, if it has made any. In a transaction's call, leave the commit to the transaction.
+        """Commit a turn's changes, if any. If a transaction has made the call, leave the commit to that transaction.
 
-        A repeated call always stores its result, so that a delayed earlier attempt cannot run. So does a call that has
-        taken effect through a committed transaction.
+        In two cases the call's result is saved even if the turn has changed nothing. One is a retried call: an earlier
+        attempt may still be on its way, and must find the result instead of running. The other is a call that has
+        already taken effect, because a transaction that its method began has committed.
 
         Args:
             turn: the turn that has returned or yielded.
@@ -422,7 +439,10 @@ class DurableTurn:
             raise
 
     def _change(self, call: ActorCall | None, answer: str) -> Change:
-        """Return the change to commit for the actor's calls since the last change, with this call's answer in it."""
+        """Return a `Change` with all uncommitted changes of the actor.
+
+        If `call` has an id, the `Change` also saves `answer` as the answer to that call.
+        """
         if call is None or not call.id:
             return self._activation.change()
         return self._activation.change(*self._repeats.to_save(call, answer, self._methods))

@@ -21,13 +21,15 @@ _log = logging.getLogger("orbit_lite.actors")
 
 @dataclass(slots=True)
 class Writes:
-    """One link in the chain of a task's writes to a durable dict, which loops over that dict follow.
+    """A node in a linked list that logs one task's writes to a durable dict.
 
-    Only the loops that have not passed a link keep it in memory.
+    A loop over the dict reads the list, to detect that the loop's body has added a key which the loop would reach. Each
+    loop refers only to the first node that it has not read, so older nodes are freed.
 
     Attributes:
-        before: what the write buffer said about each key before the write. It is still empty in the last link.
-        next: the link of the following write.
+        before: for each written key, what the write buffer had for it before the write. It is empty in the last node,
+            which stands for the next write.
+        next: the node of the following write.
     """
 
     before: dict[bytes, object]
@@ -53,7 +55,11 @@ class Usage:
         self.loops: dict[tuple[str, int], Writes] = {}
 
     def check(self, *, has_returned: bool) -> None:
-        """Raise Misuse if a read was dropped without `await`, or a variable still holds a replaced collection."""
+        """Raise Misuse if the turn has made one of two mistakes with the actor's durable collections.
+
+        The first is a read whose awaitable was discarded without `await`. The second is a swap such as `batch,
+        self.items = self.items, []`: a variable still refers to a collection whose contents were replaced.
+        """
         swapped = [(name, one) for name, one in self.swapped if has_returned or not getattr(one(), "_is_used", True)]
         watched = [collection for _, collection in swapped]  # a reference cycle may keep a collection in memory
         if not HAS_COUNTS:
@@ -71,10 +77,10 @@ class Usage:
 
 @lru_cache(256)
 def _is_forgotten(name: str, code: CodeType, line: int) -> bool:
-    """Return whether the source line of a read that was never awaited shows a forgotten `await`.
+    """Return whether a read of a collection that was never awaited is a programming mistake, by reading its source.
 
-    The read is no mistake if it goes to a local variable whose only use is `await`. If the source is not available,
-    warn once and return False.
+    It is no mistake if the line assigns the read to a local variable that the function uses only in `await`
+    expressions. If the source is not available, log a warning and return False.
     """
     try:
         lines, first = inspect.getsourcelines(code)

@@ -82,13 +82,15 @@ class WorkingRows:
         return tracked
 
     def write(self, space: str, change: SpaceChange, values: Sequence[Tracked] = (), dropped: range = range(0)) -> None:
-        """Write a change to the buffer, and update the tracked values. Raises OrbitError.
+        """Put a change of a collection into the write buffer, and update which values are watched for changes in place.
+
+        Raises OrbitError.
 
         Args:
-            space: the saved name of the collection.
+            space: the name under which the collection is saved.
             change: the change to its rows.
-            values: the values that the change puts in.
-            dropped: the list positions that the change deletes by raising the floor.
+            values: the values that the change adds to the collection.
+            dropped: the positions of the items that the change removes from the front of a list.
         """
         self.live(None).make_room(self._save)
         self._write(space, change)
@@ -104,7 +106,10 @@ class WorkingRows:
         self.buffer.write(space, change)
 
     def refuse(self, problem: str) -> None:
-        """Raise InvocationFailed if `problem` names an exceeded limit. An instance without a node has no limits."""
+        """Raise InvocationFailed with the message `problem`, which describes an exceeded limit, unless it is empty.
+
+        Do nothing for an actor instance that no node hosts, since the limits do not apply to it.
+        """
         if problem and self._host is not None:
             raise InvocationFailed.because(f"{problem}: spread the changes over several calls")
 
@@ -132,7 +137,14 @@ class WorkingRows:
                 live.flush(self._save)
 
     def check(self, reader: object) -> None:
-        """Raise OrbitError if a turn whose method has returned has made a change that would be lost."""
+        """After a method has returned, raise OrbitError if it has changed a collection in a way that cannot be saved.
+
+        That is a change in place to a value from an earlier turn, a write without its `await`, or a change in a
+        read-only turn.
+
+        Args:
+            reader: the turn if it is read-only, or else None.
+        """
         with self.buffer.lock:
             if changed := self._kept.changed():
                 raise Misuse(_too_late(changed))
@@ -164,7 +176,11 @@ class WorkingRows:
         self.look()
 
     def look(self) -> None:
-        """If the actor is idle, log changes to the values of ended turns, and stop tracking the unused values."""
+        """While the actor is idle, check the collection values that earlier turns have used.
+
+        Log the values that were changed in place after their turn, since such a change is not saved. Stop tracking the
+        values that no code refers to any more. Do nothing if the actor is busy.
+        """
         host = self._host
         if host is not None and host.instance is not None and host.mailbox.is_idle:  # the mailbox outlives the instance
             with self.buffer.lock:

@@ -25,12 +25,13 @@ _log = logging.getLogger("orbit_lite.actors")
 
 
 class Savepoint(NamedTuple):
-    """A snapshot of a running method's changes, to which the method can be rolled back.
+    """A snapshot of the changes that a running method has made so far, to which the actor can be rolled back.
 
     Attributes:
         state: the encoded state, or None if it is deleted.
-        recorded: how many calls were scheduled or cancelled.
-        rows: the pending changes to rows. None stands for the changes of the calls that have succeeded.
+        recorded: how many times a call has been scheduled or cancelled so far.
+        rows: the uncommitted changes to the rows of collections. With None, a rollback keeps only the changes of
+            earlier calls that have succeeded.
     """
 
     state: bytes | None
@@ -39,11 +40,14 @@ class Savepoint(NamedTuple):
 
 
 class WorkingState:
-    """The `state` of one actor instance. The constructor sets it from the claimed record, or raises OrbitError.
+    """Encodes, compares and restores the `state` of one actor instance.
+
+    The constructor sets the instance's `state` from the actor's saved record, or raises OrbitError.
 
     Attributes:
         activation: the saved state, and the changes that still need a commit.
-        must_save: the state has default values that would differ in the next activation, so it needs a commit.
+        must_save: the state needs a commit although no method has changed it, because it has a default value, such as a
+            random id, that would be different in the next activation.
         rows: the values of the actor's collections; None until a collection is used.
         deleted_rows: the changes to rows that were not yet committed when the state was last deleted.
     """
@@ -96,7 +100,8 @@ class WorkingState:
     def written(self) -> bytes | None:
         """Return the encoded state, or None if the actor has deleted it. Raises OrbitError if it cannot be saved.
 
-        As a side effect, values of collections that were changed in place are written to the buffer.
+        This also looks for values of the actor's collections that were changed in place, and puts those changes into
+        the write buffer, so that the next commit includes them.
         """
         if self.rows is not None:
             self.rows.flush()

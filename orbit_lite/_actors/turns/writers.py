@@ -98,7 +98,10 @@ current_turn: ContextVar[Turn | None] = ContextVar("orbit_lite.turn", default=No
 
 
 class Guards(NamedTuple):
-    """The checks by which a higher layer, such as workflows, forbids a use of the state. Each raises to refuse it."""
+    """Callbacks with which a higher layer, such as workflows, can forbid certain uses of an actor's state.
+
+    Each callback is called before the use, and raises an exception to forbid it.
+    """
 
     #: Is called when code that belongs to none of the actor's turns uses the actor.
     outside_turn: Callable[[Turns], None]
@@ -175,7 +178,11 @@ class Turns:
     # ------------------------------------------------------------ commits
 
     def commit_turn(self, change: Change) -> None:
-        """Commit a turn's change. If it takes a unique key, the turn must not end before the store has decided."""
+        """Start to commit a turn's change.
+
+        If the change adds a key to a unique index, the store may refuse it. The caller must then await
+        `commits.undecided` before it ends the turn.
+        """
         if change.index_keys and any(key.is_unique or key.is_reserved for key in change.index_keys):
             self.commits.try_out(change, self.running, self.decide)
         else:
@@ -219,7 +226,11 @@ class Turns:
         return self.commits.is_alive
 
     def may_commit_alone(self) -> bool:
-        """Return whether a read-only turn may commit now, without committing another turn's changes with its own."""
+        """Return whether a read-only turn may make a commit now.
+
+        A commit includes all unsaved changes of the actor. So this is allowed only while no other turn or transaction
+        can have unsaved changes.
+        """
         if self.enlistment is not None or self.commits.undecided is not None or self.host.mailbox.holder is not None:
             return False
         return self.host.is_exclusive() and get_ident() == self.thread and not self.activation.has_changed
@@ -227,7 +238,11 @@ class Turns:
     # ------------------------------------------------------------ who may change the state
 
     def admit(self, *, is_deleting: bool = False) -> bool:
-        """Return whether the running code may change the actor now. If so, its change will be saved or rolled back."""
+        """Return whether the running code may change the actor now.
+
+        True means that a turn, a transaction or the commit for background tasks will cover the change. So the change is
+        either saved, or undone together with the work that has failed.
+        """
         turn = current_turn.get()
         if turn is None or turn.turns is not self:  # such as a thread of an executor, which has no context
             self.guards.outside_turn(self)
@@ -265,7 +280,10 @@ class Turns:
         return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(self.scheduled(), self.host.loop))
 
     async def noting(self, read: Awaitable[_Answer]) -> _Answer:
-        """Await a read from the store, and report it to `Host.on_failed_read` if it fails or is cancelled."""
+        """Await a read from the store, and return its result.
+
+        If the read fails or is cancelled, pass the exception to the callback `Host.on_failed_read`, and re-raise it.
+        """
         began = monotonic()
         try:
             return await read

@@ -63,7 +63,10 @@ class RunDeadlockDetector(DeadlockDetector):
         return await super().follow(call_id, trail)
 
     def waits_here(self, call: ActorCall) -> bool:
-        """Return whether a call is waiting on this node. A call that awaits a run is left to `waits_elsewhere`."""
+        """Return whether a call is waiting on this node.
+
+        The result is always False for a call that waits for a workflow run. `waits_elsewhere` judges such calls.
+        """
         return not call.awaited and super().waits_here(call)
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:

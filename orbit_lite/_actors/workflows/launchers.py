@@ -6,9 +6,10 @@ from orbit_lite._actors.runs.links import Parent
 
 
 class Launchers:
-    """Tracks the identity of each run's launcher. This base class is for nodes that do not know their callers.
+    """Records which caller has launched each run, so that the run can act with that caller's identity.
 
-    It does nothing. A node with TLS uses a subclass, since the actor system knows nothing of the transport.
+    This base class does nothing, and is for nodes that cannot identify their callers. A node with TLS can identify
+    them, and supplies a subclass. That keeps knowledge of the transport out of the actor system.
     """
 
     async def of_new_run(self, parent: Parent | None) -> str:
@@ -16,4 +17,4 @@ class Launchers:
         return ""
 
     def enter(self, launcher: str) -> None:
-        """Make a run's launcher the caller in the current context."""
+        """Make the running code act with the identity of `launcher`, the caller that has launched a run."""

@@ -68,7 +68,8 @@ def parse_run_id(run_id: object) -> str:
 def start_arguments(run_id: str | None, arguments: str, placement: Placement | None, *, waits: bool) -> tuple[Any, ...]:
     """Encode a request to start a run as the arguments of the system method `<workflow>$start`.
 
-    Release 0.2.0 reads a placement as `waits`, which does no harm.
+    The third argument is either `waits` or the placement, which holds launch options such as the queue key. Release
+    0.2.0 knows no placements, and takes one for `waits=True`. That only makes it wait a moment for the run's end.
     """
     if placement and placement.keys() & {"after", "at", "rerun"}:
         return run_id, arguments, False, placement  # release 0.4.0 must refuse these options, and not ignore them
@@ -140,7 +141,11 @@ def start_child_arguments(child: ChildRun, parent: Parent, arguments: str, retry
 
 
 class StoppedChild(NamedTuple):
-    """The workflow and the parent of a stopped child run. A stop carries them, since it may overtake the start."""
+    """The workflow name and the parent of a child run, as sent with a request to cancel or terminate the child.
+
+    That request may arrive before the request that starts the child. The receiver then needs these fields to save the
+    child as cancelled.
+    """
 
     method: str
     parent: Parent
@@ -151,9 +156,10 @@ class Stop(NamedTuple):
 
     Attributes:
         is_repeat: whether the sender has made this request before, and now only waits for its effect.
-        child: set if the run's parent stops it.
-        passed: the key of the step that had locked the actor, if the stop did not wait for that step.
-        came: when the stop reached the actor, or when its cause reached the parent; 0 if unknown.
+        child: describes the run if the request comes from its parent run; otherwise None.
+        passed: if the request was saved while a step had locked the actor, that step's key; otherwise "".
+        came: when the request reached the run's actor, or 0 if unknown. If the request comes from a parent run, it is
+            the time at which the event that caused it reached the parent.
     """
 
     run_id: str
@@ -249,7 +255,11 @@ def parse_saved_stop(text: str) -> Stop:
 
 @dataclass(slots=True)
 class Receipt:
-    """The message that a step's row, which was saved in a scheduled call (a *receipt*), is due to join its run."""
+    """The message with which a *receipt* arrives at a run's actor.
+
+    A receipt is a scheduled call that holds a step's row. It is used when the step commits while the run's actor is
+    busy, so that the row cannot be written to the run directly.
+    """
 
     run_id: str
 

@@ -42,7 +42,7 @@ class MissingTypes:
         self._holders = defaultdict[str, _Holders](_Holders)
 
     def problem_of_type(self, actor_type: str) -> str:
-        """Return why an actor type's open runs cannot continue if no node hosts the type, or else ""."""
+        """Return a message for operators that no node hosts an actor type, with advice; or "" if a node hosts it."""
         if self.is_hosted(actor_type):
             return ""
         return f"no node hosts {quote(actor_type)}: {advice_on_missing(actor_type)}"

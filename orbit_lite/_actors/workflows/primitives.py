@@ -463,11 +463,13 @@ async def _handle_of(start: Launch, run_id: Awaitable[str]) -> WorkflowRun[Any]:
 
 
 async def launch_job(context: Any, start: Launch, args: Sequence[Any], keywords: dict[str, Any]) -> WorkflowRun[Any]:
-    """Launch a job as a step of the running workflow, and return its handle. A replay gets the saved id of the job.
+    """Launch a job as a step of the running workflow, and return the job's handle.
+
+    The step's result is the job's id. So a replay returns a handle to the same job, and launches nothing.
 
     Args:
-        args: the job's positional arguments, which tell this step from others.
-        keywords: the job's keyword arguments, likewise.
+        args: the job's positional arguments. A replay uses them to find this step's saved row.
+        keywords: the job's keyword arguments, which are used in the same way.
     """
     replay = running_replay("launch")
     target = start.target
@@ -522,10 +524,10 @@ def _refusal_in(error: InvocationFailed) -> _Refusal:
 
 @dataclass(slots=True)
 class _StepCaller:
-    """Wraps a node or client for a step that calls an actor.
+    """Wraps the node or client through which a step calls an actor, and changes that call in two ways.
 
-    It gives the call a default timeout that outlasts the step, and sends an idempotency key in a form that works inside
-    the step's transaction.
+    A call without a timeout gets a timeout that is longer than the step may take. And a call with an idempotency key is
+    wrapped in the system operation "once", which also works inside the step's transaction.
     """
 
     caller: ActorCaller

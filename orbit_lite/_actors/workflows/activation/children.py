@@ -70,12 +70,14 @@ def stop_child(
 
 
 async def stop_children(host: RunWriter, run: RunRow, action: Action, first: int = 0) -> str:
-    """Cancel or terminate a run's open children without running the run's code. Call it in a turn.
+    """Cancel or terminate the unfinished child runs of a run, without running its code. Call it in a turn.
 
-    One turn stops a batch, from the index `first` on, and schedules the next batch.
+    One call handles a batch of the children, from the index `first` on. If more remain, it schedules a call for the
+    next batch.
 
     Returns:
-        A remark for the run's `problem` that names the children which cannot be stopped, or "".
+        A sentence to append to the run's status message (`problem`), or "". It names the children that cannot be
+            stopped, because release 0.2.0 did not save where they run.
     """
     rows = [row for row in await host.rows.steps(run) if row.kind is StepKind.CHILD and not row.is_outcome]
     end = first + _MAX_STOPS_PER_TURN
@@ -123,7 +125,10 @@ def end_signal(name: str, parent_id: str, view: RunView) -> Signal:
 
 
 def view_in(value: str) -> RunView:
-    """Decode the child's view from the value of a signal that `end_signal` has made."""
+    """Decode a child run's final status and result from the signal that tells its parent of the child's end.
+
+    `value` is the signal's value, as `end_signal` has encoded it.
+    """
     view: RunView
     view, end = json.JSONDecoder().raw_decode(value)
     view["result"] += value[end:]

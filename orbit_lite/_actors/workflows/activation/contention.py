@@ -26,12 +26,12 @@ _MAX_GAP: Final = 60.0
 
 @dataclass(slots=True)
 class _Waits:
-    """Totals of the recent waits behind the steps of one method.
+    """Recent statistics on how long one method, used as a step, has kept other runs waiting for its actor.
 
     Attributes:
-        steps: the number of steps behind which runs have waited.
-        seconds: the sum of the runs' waiting times.
-        ended: the loop time at which the last such step has ended.
+        steps: how many steps of this method have made runs wait.
+        seconds: the sum of those runs' waiting times.
+        ended: when the last of those steps ended, by the event loop's clock.
     """
 
     steps: int = 0

@@ -52,14 +52,14 @@ class Effect:
         key: identifies the attempt, the step and its arguments.
         task: runs the function; None once the function has ended.
         has_begun: False while the function waits for a thread.
-        is_detached: the execution that has called the function has ended.
+        is_detached: the run's execution that has called the function has ended, so nothing awaits the function.
         result: the function's result, as JSON text.
-        has_met_outage: the function has met a database outage; see `calls.outages`.
+        has_met_outage: the database was unavailable when the function needed it; see `calls.outages`.
         form: the declared type of the result.
-        describe: returns the `Report` on `error`.
-        has_failed_request: the cluster has failed a request of the function, for any reason.
-        has_strayed: the function has outlived its actor's stay in this process.
-        has_lost_lease: the function has outlived its node's lease.
+        describe: returns a `Report` that describes the function's exception for another process.
+        has_failed_request: the function has sent a request that the cluster could not serve, for any reason.
+        has_strayed: the run's actor has left this process since the function was called.
+        has_lost_lease: this node has lost its lease since the function was called.
     """
 
     run_id: str
@@ -79,11 +79,11 @@ class Effect:
 
     @property
     def is_excused(self) -> bool:
-        """Whether the cluster is to blame for the step function's failure, which then does not count as an attempt.
+        """Whether the step function's failure is blamed on the cluster, and so does not count as a failed attempt.
 
-        The cluster is to blame if the function has met a database outage. It is also to blame if the function has
-        outlived its actor's stay in this process and a request of the function has failed: a node without a lease
-        fails the requests of its steps.
+        There are two such cases. In the first, the database was unavailable when the function needed it. In the second,
+        the run's actor has left this process while the function ran, and one of the function's requests to the cluster
+        has failed. The node may then have lost its lease, and a node without a lease fails all requests of its steps.
         """
         return self.has_met_outage or (self.has_strayed and self.has_failed_request)
 
@@ -105,9 +105,10 @@ class Effect:
 
 
 class Presence(ActorCall):
-    """A pseudo-call that registers a workflow run's work among the node's running calls.
+    """An entry in the node's list of running calls that stands for a workflow run's work, which is no real call.
 
-    A drain waits for all running calls, and thus for the run's steps. It calls `stop` when it cuts the steps off.
+    A draining node waits for all calls in that list, so this entry makes it wait for the run's steps too. If the drain
+    stops waiting, the callback `stop` is called.
     """
 
     __slots__ = ("_stop",)
@@ -123,9 +124,10 @@ class Presence(ActorCall):
 
 
 class _KeptPresence(Presence):
-    """A pseudo-call that makes a drain wait for the step functions that outlive their actor's activation.
+    """An entry in the node's list of running calls that stands for the step functions of a deactivated actor.
 
-    Unlike a plain `Presence`, it is not cut off when the node loses its lease.
+    It makes a draining node wait for those functions. Unlike a plain `Presence`, it does not stop them when the node
+    loses its lease.
     """
 
     __slots__ = ()
@@ -135,7 +137,11 @@ class _KeptPresence(Presence):
 
 
 class WrittenEffects:
-    """Remembers the outcomes of one activation's outside steps from their write until the commit is durable."""
+    """Keeps the outcomes of one actor's step functions in memory until the commit that saves them is durable.
+
+    If that commit is lost, the outcomes are still known, and the functions need not run again. This concerns only
+    outside steps: steps that are no actor methods.
+    """
 
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
@@ -181,13 +187,13 @@ class WrittenEffects:
 
 @dataclass(eq=False, slots=True)
 class _Kept:
-    """One actor's step functions and outcomes that have outlived their executions.
+    """The step functions of one actor that still run, or have unsaved outcomes, after their runs have left memory.
 
     Attributes:
-        cell: the actor's last cell in this process.
-        presence: makes a drain wait for the effects.
-        keeper: the task that resumes the runs in that cell; None if the actor has left, so that the effects are strays.
-        by_run: the effects, by run id and attempt.
+        cell: the actor's last `Cell`, the object that represents it in this process.
+        presence: makes a draining node wait for the functions.
+        keeper: the task that resumes the runs in that cell; None if the actor has left this process.
+        by_run: the functions with their outcomes, by run id and attempt.
     """
 
     cell: Cell
@@ -197,17 +203,18 @@ class _Kept:
 
 
 class KeptEffects:
-    """Keeps the running functions and unsaved outcomes of steps until their run's next execution takes them.
+    """Keeps the running functions and unsaved outcomes of steps (*effects*) after their run's execution has ended.
 
-    Each actor system has one instance, and sets its attributes.
+    The run's next execution takes them over, so that the functions need not run again. Each actor system has one
+    instance, and sets the attributes below after creating it.
 
     Args:
-        will_be_asked: returns whether an actor's next node would ask this process for a step's outcome.
+        will_be_asked: returns whether the next node of an actor would ask this process for a step's outcome.
 
     Attributes:
-        resume: begins an execution for each of the listed runs that has none.
-        watchers: background jobs that run from the first stray (an effect whose actor has left) until no effect is
-            kept.
+        resume: takes an actor's cell and ids of runs, and begins an execution for each run that has none.
+        watchers: coroutine functions that look after the effects of actors that have left this process. They are
+            started when the first such effect appears, and cancelled once no effects remain.
     """
 
     def __init__(self, will_be_asked: Callable[[], bool]) -> None:
@@ -222,7 +229,10 @@ class KeptEffects:
         self._lease_lost_at = -math.inf
 
     def has(self, cell: Cell, run_id: str | None = None) -> bool:
-        """Return whether an actor's cell is kept in memory for unfinished steps: of the run `run_id`, or of any run."""
+        """Return whether this node keeps an actor because step functions or outcomes await a run's next execution.
+
+        With `run_id`, only the steps of that run count.
+        """
         kept = self._by_actor.get(cell.reference) if self._by_actor else None
         if kept is None or kept.keeper is None or kept.cell is not cell:
             return False
@@ -234,14 +244,18 @@ class KeptEffects:
         return {} if kept is None else kept.by_run.get(run_id, {})
 
     def stray_runs(self) -> list[tuple[AddressableReference, str]]:
-        """Return the actor and run id of each run that has kept effects here although its actor has left."""
+        """Return the runs whose actor has left this process, but whose step functions or outcomes are still here.
+
+        Each run is given as its actor and its run id.
+        """
         strays = [(actor, kept) for actor, kept in self._by_actor.items() if kept.keeper is None]
         return [(actor, run_id) for actor, kept in strays for run_id in kept.by_run]
 
     def has_lost_lease(self, actor: AddressableReference, run_id: str) -> bool:
-        """Return whether a lost lease of this node may be the reason why a run's execution has ended.
+        """Return whether a run's last execution may have ended because this node lost its lease.
 
-        That is assumed shortly after any lost lease, and whenever a kept step function of the run has outlived a lease.
+        That is assumed in two cases. Either a lost lease has ended any execution here a short time ago. Or a step
+        function of this run is still stored here, and the node has lost its lease since that function was called.
         """
         is_recent = asyncio.get_running_loop().time() - self._lease_lost_at < AFTERMATH
         return is_recent or any(effect.has_lost_lease for effect in self.of_run(actor, run_id).values())
@@ -309,7 +323,10 @@ class KeptEffects:
     # ------------------------------------------------------------ giving up
 
     def take(self, actor: AddressableReference, run_id: str) -> dict[AttemptKey, Effect]:
-        """Remove and return a run's kept effects, by their attempt keys. The caller must adopt or cancel each."""
+        """Remove and return the step functions and outcomes that a run's earlier executions have left, by attempt.
+
+        The caller becomes responsible for them: it must either use each one or cancel it.
+        """
         kept = self._by_actor.get(actor) if self._by_actor else None
         if kept is None:
             return {}
@@ -324,7 +341,10 @@ class KeptEffects:
         return effects
 
     def cancel(self, actor: AddressableReference, effect: Effect) -> None:
-        """Cancel and forget a kept step function, unless an execution of its run has taken the function over."""
+        """Cancel and forget a step function that an ended execution of its run has left here.
+
+        Do nothing if a later execution of the run has already taken the function over.
+        """
         effects = self.of_run(actor, effect.run_id)
         if effects.get(effect.key) is effect:
             effects.pop(effect.key).cancel()
@@ -332,7 +352,10 @@ class KeptEffects:
                 self.take(actor, effect.run_id)
 
     def drop(self, actor: AddressableReference, run_id: str) -> None:
-        """Cancel and forget the kept step functions and outcomes of a workflow run that will not continue."""
+        """Cancel and forget all step functions and outcomes that a run's ended executions have left here.
+
+        Call this when the run will not continue.
+        """
         for effect in self.take(actor, run_id).values():
             effect.cancel()
 

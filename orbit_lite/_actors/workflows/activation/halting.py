@@ -51,9 +51,11 @@ def write_halt(host: RunWriter, run: RunRow) -> None:
 
 
 async def terminate(host: RunWriter, run: RunRow) -> bool:
-    """End an open or failed run without running its code, and return False if it was in neither state.
+    """End a run with the status "cancelled", without running any more of its code. Its children are terminated too.
 
-    The run's children are terminated in any case.
+    Returns:
+        True if the run was unfinished or had failed. False if it had already completed or been cancelled: then the run
+            stays as it is, and only its children are terminated.
     """
     how = "terminated" + await stop_children(host, run, Action.TERMINATE)
     if run.status is RunState.FAILED:

@@ -92,8 +92,8 @@ class RunHost(RunWriter):
     def arrival(self, call: ActorCall | None) -> int:
         """Return when a call has reached the actor, in Unix milliseconds.
 
-        If the call has waited for a workflow step, or is made by one, the time is moved slightly back. The call then
-        counts as having arrived before that step ended.
+        A call that has waited for a workflow step, or that a step has made, must count as earlier than that step's end.
+        Both could fall into the same millisecond, so the result is one millisecond earlier for such a call.
         """
         if call is not None and call.waits_since:
             waited = max(0, int(1000 * (time.time() - call.waits_since)))
@@ -189,7 +189,7 @@ class RunHost(RunWriter):
     async def saved(self) -> None:
         """Wait until all of the actor's commits so far are durable. Raises OrbitError.
 
-        The waiting task resumes directly from the last commit's callback.
+        The callback of the last commit resumes the waiting task at once, without another round of the event loop.
         """
         commit = self.turns.commits.last
         if commit is None:
@@ -221,9 +221,10 @@ class RunHost(RunWriter):
     # ------------------------------------------------------------ steps in other processes
 
     def follow_step(self, run: RunRow, row: StepRow, tickets: list[Ticket | None], *, is_cancelled: bool) -> None:
-        """Make a run's cleanup and its queue slots wait for a step's function that another process still runs.
+        """Start to watch a step's function that another process may still run, although the step has ended early.
 
-        Call this when the step ends early. It does nothing if the step's row names no other process.
+        Until that function has ended, the run's cleanup steps wait, and the queue slots of `tickets` stay occupied. Do
+        nothing unless the step's row says that another process runs the function.
         """
         if self.runner and row.runner not in ("", self.runner):
             key = full_name(run, row.kind, row.name, row.count), row.digest, row.attempts, row.spent
@@ -233,7 +234,7 @@ class RunHost(RunWriter):
     # ------------------------------------------------------------ the end of the activation
 
     def deactivate_if_unused(self) -> None:
-        """Deactivate an actor that has nothing to do, and that only its workflows have used."""
+        """Deactivate the actor if it is idle, and all calls since its activation were about its workflow runs."""
         cell = self.cell
         if self.is_closed or any(self.open_work) or cell.lifecycle.is_observed:
             return
@@ -241,7 +242,10 @@ class RunHost(RunWriter):
             cell.lifecycle.retire(has_no_work=True)
 
     def hand_over(self, run_id: str) -> None:
-        """Schedule an immediate wake-up of a run, on whichever node has the actor next, in the actor's last commit."""
+        """Make a run continue without delay on the actor's next node. Call this while the activation ends.
+
+        It adds a scheduled call to the actor's last commit. That call is due at once, and wakes the run.
+        """
         with suppress(InvocationFailed):  # the commit has too many calls, so the run waits for its recovery
             self.turns.activation.record(self.wake(run_id, self.now(), is_computed=True))
 

@@ -34,10 +34,11 @@ def is_upkeep(call: ActorCall) -> bool:
 
 
 class Intake:
-    """Slows down new launches and upkeep calls (recover, wake, expire) while an actor system is busy.
+    """Slows down the start of further workflow runs while an actor system is busy.
 
-    The launches of each actor type wait in their own line, and all upkeep calls share one line. A new run lengthens
-    only the backlog of its own type, so only that backlog delays its launch.
+    Two kinds of calls are delayed: launches of new runs, and upkeep calls, which recover, wake or delete existing runs.
+    All upkeep calls wait in one line. Launches wait in a separate line for each actor type. A new run adds work only
+    for its own type, so only the waiting work of that type delays its launch.
 
     Args:
         backlog: returns how many steps and calls wait in memory.

@@ -54,9 +54,10 @@ async def nearest_ticket(records: Records, run: RunRow | None, queue: str) -> Ti
 
 
 def lender_in(ticket: Ticket) -> str:
-    """Return the uid of the run whose queue slot the descendants of this ticket's run may share (their lender).
+    """Return the uid of the run whose queue slot may be shared by the descendants of the run that has `ticket`.
 
-    That is the uid of the ticket's run, or the uid of that run's own lender if the run has no slot.
+    Normally that is the ticket's run itself. But a run that cleans up without a slot has none to share. The result is
+    then `ticket.lender`, the nearest ancestor of that run in the same queue.
     """
     return ticket.uid or ticket.lender
 

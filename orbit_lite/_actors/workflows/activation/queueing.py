@@ -72,9 +72,10 @@ async def give_ticket(host: RunWriter, run: RunRow, queue: str, placement: Place
 
 
 def schedule_check(host: RunWriter, ticket: Ticket, unsent: int = 0) -> None:
-    """Schedule a wake-up of a queued run, in case the queue never answers the report of its ticket.
+    """Schedule a wake-up of a queued run, in case its queue never confirms that it knows the run's ticket.
 
-    `unsent` is the number of the actor's reports that are sent first, which lengthens the delay.
+    Args:
+        unsent: how many other tickets the actor must report to their queues first. Each makes the wake-up later.
     """
     ahead = unsent + host.engine.batcher.unanswered(ticket.queue)
     host.schedule_look(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
@@ -147,7 +148,10 @@ class Queueing:
         self._host.rows.save(run)
 
     async def requeue_if_lost(self, run: RunRow) -> bool:
-        """Queue a run again if its queue has lost its slot, as after a restore. Return whether the run must wait."""
+        """Put a run back into its queue if the queue no longer knows that the run holds a slot.
+
+        That can happen after a restore from a backup. Return whether the run must now wait for a slot.
+        """
         host = self._host
         ticket = run.ticket
         if ticket is None or not ticket.id or await holds_slot(host.records, ticket):
@@ -183,10 +187,12 @@ class Queueing:
     # ------------------------------------------------------------ slot requests; see `execution.claims`
 
     def grant_claim(self, claim: RunRow) -> None:
-        """Save that a run's call of a queued workflow has got its queue slot, and signal that to the run.
+        """Record that a queue has granted a slot, and send a signal to the run that waits for it.
+
+        The run needs the slot because its code has called another workflow of its actor, and that workflow has a queue.
 
         Args:
-            claim: the slot request: the row that stands for the call in its queue.
+            claim: the slot request: the row that represents that call in the queue.
         """
         if claim.status is RunState.QUEUED:
             claim.advance(RunEvent.DEQUEUE)

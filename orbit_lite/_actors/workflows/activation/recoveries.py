@@ -32,12 +32,19 @@ _DELAY_PER_WAITING_STEP: Final = 50
 
 
 def dormant_time(shard: NodeId) -> int:
-    """Return the due time, never reached, that identifies the dormant recoveries of a node's shard."""
+    """Return the due time for the dormant recoveries of a shard, which is one event loop of a node.
+
+    A recovery is the scheduled call that restarts a lost run. A dormant recovery has a due time that is never reached.
+    That time is computed from the shard's id, so the shard's recoveries can be looked up by it.
+    """
     return RUNNING_RUN_DUES[crc32(str(shard).encode())]
 
 
 class Recoveries:
-    """Tracks which runs execute in one actor system, and chooses the due times of their recovery calls."""
+    """Tracks which runs are executing in one actor system, and chooses when their recovery calls are due.
+
+    A recovery call is the scheduled call that restarts a run if its execution is lost, as in a crash.
+    """
 
     def __init__(self, shard: NodeId) -> None:
         self.dormant_time = dormant_time(shard)
@@ -72,13 +79,16 @@ class Recoveries:
         return (actor, run_id) in self._executions
 
     def due(self, now: int, since: int, backlog: int, *, may_be_dormant: bool) -> int:
-        """Return the due time for a run's next recovery call: a few seconds ahead, or the shard's dormant time.
+        """Return the due time for a run's recovery call, the scheduled call that restarts the run if it is lost.
+
+        While few runs execute, the time is a few seconds ahead. With many runs, it is `dormant_time` if that is
+        allowed. That time is never reached, so the call costs nothing until a check finds that the run is lost.
 
         Args:
             now: the current time, in Unix milliseconds.
             since: when the run began to run.
             backlog: how many steps wait in memory.
-            may_be_dormant: must be False on any thread but the event loop's.
+            may_be_dormant: whether the result may be `dormant_time`. Pass True only on the event loop's thread.
         """
         delay = max(min((now - since) // 2, _MAX_DELAY), _MIN_DELAY)
         if len(self._executions) <= _MAX_TIMED:

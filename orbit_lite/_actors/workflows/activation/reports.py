@@ -36,9 +36,13 @@ def workflow_of(host: RunHost, run: RunRow) -> Method | None:
 
 
 def waiting_flag_due(host: RunWriter, workflow: Method, ticket: Ticket, wait: Wait) -> int:
-    """Return the due time of the waiting flag for a run whose queue has answered `wait`; 0 for no flag.
+    """Return the due time for a queued run's waiting flag, or 0 if the run needs no such flag.
 
-    A waiting flag is the dormant scheduled call of a run that waits for long; see `queues.audit`.
+    The waiting flag is a scheduled call that normally never falls due. It lets `queues.audit` find the runs that wait
+    in a queue for a long time.
+
+    Args:
+        wait: how long the run can expect to wait, according to its queue.
     """
     if wait is not Wait.LONG and (wait is not Wait.SHORT or host.now() - ticket.since < REPORT_TIMEOUT):
         return 0
@@ -59,7 +63,11 @@ class _Report:
 
 
 class Reports:
-    """Tells queues, in the background, the saved state of the tickets of one active actor's runs."""
+    """Tells queues which runs of one active actor wait for a slot, have begun, or have ended.
+
+    A run's entry in a queue is called its ticket. A background task reads the runs' saved rows, and reports the state
+    of each ticket.
+    """
 
     def __init__(self, host: RunHost) -> None:
         self._host = host
@@ -90,12 +98,19 @@ class Reports:
         return ticket in self._open and not self._open[ticket].has_begun
 
     def note_begun(self, ticket: Ticket) -> None:
-        """Record that a ticket's run has got its slot, so that the run gets no waiting flag."""
+        """Record that a queued run has got its slot while the report of its ticket to the queue is still pending.
+
+        The queue's answer may still say that the run must wait. This note keeps the run from then being flagged as
+        waiting.
+        """
         if ticket in self._open:
             self._open[ticket].has_begun = True
 
     def threads_of(self, ticket: Ticket) -> list[asyncio.Future[None]]:
-        """Return a future for each step function that still runs in a ticket's slot, here or in another process."""
+        """Return futures for the step functions that still occupy the slot of a ticket (a run's entry in a queue).
+
+        There is one future for each function, whether it runs in this process or in another.
+        """
         ticket_id = ticket.id
         if not ticket_id:
             return []
@@ -170,7 +185,10 @@ class Reports:
         return len(flags) < len(answers)
 
     async def _saved_runs(self, tickets: Mapping[Ticket, object]) -> dict[Ticket, RunRow | None]:
-        """Return the row of each ticket's run, or None for a missing run. Wait until those rows are durable."""
+        """Read the run of each ticket, wait until the rows that were read are durable, and return them by ticket.
+
+        The value is None for a run that does not exist.
+        """
         host = self._host
         runs = {ticket: host.rows.accepted_run(ticket.run) for ticket in tickets}
 

@@ -89,9 +89,10 @@ class OtherRunners(Protocol):
 
 
 class Runners:
-    """Names this process in the rows of its steps, and asks other processes about the steps that they have begun.
+    """Asks other processes for the outcomes of the steps that they have begun, so that those steps need not run again.
 
-    A node sets `others` and `patience`.
+    A step's row names the process that runs the step's function, its *runner*. `own` returns that name for this
+    process. A node sets the attributes `others` and `patience` after creating this object.
     """
 
     def __init__(self) -> None:
@@ -114,12 +115,15 @@ class Runners:
 
     @property
     def tick(self) -> float:
-        """The interval, in seconds, at which another process's silence is measured."""
+        """The interval, in seconds, at which to check how long another process has left a question unanswered."""
         return min(self.patience / _TICKS, _MAX_TICK)
 
     @property
     def hold(self) -> float:
-        """The seconds for which a runner may delay its answer while a step's function runs; see `Question.hold`."""
+        """How many seconds another process may wait for a step's function to end before it answers a question about it.
+
+        This is the value for `Question.hold`.
+        """
         return _HOLD_TICKS * self.tick
 
     async def ask(self, runner: str, question: Question) -> Report:
@@ -143,10 +147,11 @@ class Runners:
                 return report
 
     def follow(self, runner: str, question: Question, owners: list[str]) -> None:
-        """Track a step's function that still runs in another process after the step has ended.
+        """Wait in the background for a step's function that the process `runner` still runs after the step has ended.
 
-        Until the function ends, `late` lists a task under each key in `owners`: the uids of runs and the ids of
-        tickets.
+        Args:
+            owners: the uids of the runs and the ids of the queue tickets that must wait for the function. Until the
+                function ends, the dict `late` lists the waiting task under each of these keys.
         """
 
         async def wait() -> None:

@@ -15,14 +15,16 @@ from orbit_lite.model import AddressableReference
 
 @dataclass(eq=False, slots=True)
 class Slots:
-    """The admission slots that one attempt at a step holds. The attempt must end with `leave`.
+    """The admission slots that one attempt at a step holds. Call `leave` when the attempt ends.
+
+    Only a limited number of steps may use an actor at once, and a slot is the permission to do so.
 
     Attributes:
-        turns: admits the steps that need a turn of their own actor.
-        locks: admits the steps that lock another actor.
+        turns: gives out the slots for steps that need a turn of their own actor.
+        locks: gives out the slots for steps that lock another actor.
         own: the run's actor.
-        since: when the code has requested the step.
-        wanted: the other actor for whose slot the step must wait next, if any.
+        since: when the workflow's code has requested the step.
+        wanted: another actor whose slot the step must wait for next, if any.
     """
 
     turns: Admission
@@ -43,10 +45,11 @@ class Slots:
         await self.locks.enter(wanted, self, self.since)
 
     def may_call(self, actor: AddressableReference) -> bool:
-        """Try to take a slot of an actor that the step's transaction calls, and return whether the call may proceed.
+        """Return whether the step's transaction may call an actor now, and try to take an admission slot for that.
 
-        False means that the transaction must abort and wait for the slot. After one such wait, calls proceed without a
-        slot. See `LocalRun.may_call`.
+        The slots limit how many steps use an actor at once. If none is free, the result is False: the transaction must
+        abort, wait for the slot, and run again. An attempt waits like that only once. Afterwards the result is True
+        even if no slot is free. See `LocalRun.may_call`.
         """
         if self.locks.try_enter(actor, self):
             self._callees.append(actor)

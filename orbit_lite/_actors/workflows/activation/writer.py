@@ -15,9 +15,10 @@ from orbit_lite.model.records import COMPUTED
 
 
 class RunWriter:
-    """Buffers changes to one actor's runs and their scheduled calls in `activation`.
+    """Writes one actor's workflow runs and their scheduled calls into the uncommitted changes of `activation`.
 
-    It commits nothing itself. For a `RunHost` a turn commits the changes; otherwise the code in `control` does.
+    It commits nothing itself. With the subclass `RunHost`, the actor is active, and its turn commits the changes. For
+    an actor that is not active, the code in the package `control` that uses the writer commits them.
     """
 
     def __init__(
@@ -40,7 +41,10 @@ class RunWriter:
         self.record(name)
 
     def schedule(self, name: str, due: int, *arguments: Json, to: AddressableReference | None = None) -> None:
-        """Schedule a call of WORKFLOW; see `messages`. It replaces the call of the same name."""
+        """Schedule a call of WORKFLOW, the system method that receives the workflow engine's internal messages.
+
+        An existing scheduled call with the same `name` is replaced. The module `messages` describes the arguments.
+        """
         self.record(LaterCall(name, to or self.reference, WORKFLOW, render_arguments(arguments), due))
 
     def schedule_wake(self, run_id: str, due: int) -> None:
@@ -51,9 +55,10 @@ class RunWriter:
             self.unschedule(run_call_name(run_id))
 
     def schedule_look(self, run_id: str, due: int) -> None:
-        """Schedule a run's wake-up for a time that the library has computed, rather than the workflow's code.
+        """Schedule a wake-up of a run at a time that the library has chosen, such as for a periodic check.
 
-        If the clock is set back, such a wake-up is moved to an earlier time.
+        If the clock is set back, such a wake-up is moved to an earlier time, so that it is not delayed. Do not use this
+        for a time that the workflow's code has asked for.
         """
         self.record(self.wake(run_id, due, is_computed=True))
 
@@ -67,5 +72,8 @@ class RunWriter:
         self.schedule(run_call_name(run_id), due, "expire", run_id)
 
     def drop_claims_soon(self, run: RunRow) -> None:
-        """Schedule a call that frees the queue slots of a run's calls, if the run is then still paused or ended."""
+        """Schedule a call that frees the queue slots which a run has requested for its calls of queued workflows.
+
+        The scheduled call is due at once. It does nothing unless the run is still paused or ended when it arrives.
+        """
         self.schedule(f"claims of {run.uid}", self.now(), "claims", run.id)

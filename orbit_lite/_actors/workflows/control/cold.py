@@ -62,7 +62,11 @@ _PLAIN_OPTIONS: Final = frozenset({"queue_key", "priority", "rerun"})
 
 
 class ColdCalls:
-    """Serves launches, questions about ended runs, and expiries without activating the run's actor."""
+    """Serves the calls about workflow runs that need no user code, without activating the run's actor.
+
+    There are three kinds: a launch of a run that will wait long in its queue, a request for the status or result of an
+    ended run, and the deletion of an expired run.
+    """
 
     def __init__(self, engine: Engine, shared: Surroundings) -> None:
         self._engine = engine
@@ -142,7 +146,10 @@ class ColdCalls:
         return run.view() if run.status in ENDED and await self._is_confirmed(actor, record) else None
 
     async def _is_confirmed(self, actor: AddressableReference, record: Life) -> bool:
-        """Ask the store whether an actor's record is still its latest version, and durable. Raises OrbitError."""
+        """Return whether the store confirms that `record` is the actor's latest version, and is durable.
+
+        Raises OrbitError.
+        """
         if self._shared.database is not None:  # it may show a commit that its standby lacks; only a write waits for it
             await self._records.commit(ChangeSet((Change(actor, record.epoch, record.version, record.version),)))
             return True
@@ -204,9 +211,10 @@ class ColdCalls:
     # ------------------------------------------------------------ expiry
 
     async def expire(self, cell: Cell, call: ActorCall) -> bool:
-        """Delete an expired run without activating its actor, and return whether the call was served that way.
+        """Try to serve the scheduled call that deletes an expired run, without activating the run's actor.
 
-        This applies only to a scheduled expiry that is the first call of a new cell.
+        This is tried only if that call is the first to reach `cell`, the object that represents the actor on this node.
+        Return True if the call was served, and False if it needs an ordinary turn.
         """
         if not delivery_of(call.id) or cell.system_calls > 1 or not self._may_serve(cell.actor_type, call):
             return False
@@ -244,9 +252,10 @@ class ColdCalls:
 
 
 class _Launch:
-    """Saves the first run of a new actor and reports it to its queue, even if the caller stops waiting.
+    """Saves a new actor with its first run, and tells the run's queue about the run, without activating the actor.
 
-    As with an activation, the run has a scheduled call that reports it again, until its queue has answered.
+    The work goes on even if the caller stops waiting. The message to the queue may get lost, so the run is saved with a
+    scheduled call that repeats the message until the queue has answered. An active actor does the same.
     """
 
     def __init__(self, writer: RunWriter, workflow: Method, ticket: Ticket, change: Change, view: RunView) -> None:
@@ -292,7 +301,11 @@ class _Launch:
             answer.add_done_callback(partial(self._add_waiting_flag, creation.result()))
 
     def _add_waiting_flag(self, epoch: int, answer: asyncio.Future[Wait]) -> None:
-        """Save the waiting flag of a run that will wait for long. The store refuses if the actor was used meanwhile."""
+        """Save a waiting flag for the new run, if the queue's answer says that the run will wait for a long time.
+
+        The flag is a scheduled call by which such runs can be found. If the actor has been used since the run was
+        saved, the store refuses this commit.
+        """
         settle([self._reported], None)
         writer = self._writer
         due = waiting_flag_due(writer, self._workflow, self._ticket, answer.result())
@@ -308,10 +321,12 @@ def arguments_of(call: ActorCall) -> Sequence[Json]:
 
 
 async def _attempt(call: ActorCall, work: Awaitable[_Result]) -> _Result | None:
-    """Await work for a call, and return None if it fails; an ordinary turn then repeats it and reports the error.
+    """Await `work`, which tries to serve a call without activating its actor. Return its result, or None if it fails.
+
+    The exception is dropped. The call then gets an ordinary turn, which does the work again and reports any error.
 
     Raises:
-        OrbitError: the call was cut off, or has expired.
+        OrbitError: the call was aborted meanwhile, or its deadline has passed.
     """
     call.enter(SEEKING)
     try:

@@ -27,12 +27,14 @@ _MAX_CHILDREN: Final = 8
 async def is_delayed(
     shared: Surroundings, search: DeadlockDetector, run_id: str, trail: Trail, is_waiter_in_mailbox: bool
 ) -> bool:
-    """Return whether load delays a run, or anything that the run waits for. Raises OrbitError.
+    """Return whether a run is slow only because of load: the run, or work that it awaits, is waiting in line.
+
+    A call that waits for such a run must not time out. Raises OrbitError.
 
     Args:
-        run_id: the id of a run of the actor `trail.goal`.
-        trail: the chain of waits that has led to this run, which ends the search in a cycle.
-        is_waiter_in_mailbox: the call that waits for the run has not had its turn at that actor.
+        run_id: the id of the run. Its actor is `trail.goal`.
+        trail: the chain of waits that the search has followed to this run. It keeps the search from going in circles.
+        is_waiter_in_mailbox: the call that waits for the run is still in the mailbox of the run's actor.
     """
     actor = trail.goal
     records = cast(Records, shared.records)

@@ -24,7 +24,12 @@ class Dequeuing:
         self._executions = executions
 
     async def take_slot(self, granted: Ticket) -> TicketEvent | None:
-        """Begin the run whose ticket has got a slot. Return the event for the queue, or None for an unknown ticket."""
+        """Begin a queued run, because its queue has granted a slot to the run's ticket (its entry in the queue).
+
+        Returns:
+            The reply for the queue: BEGIN if the slot is now in use, or END if the run has given it up. None if no run
+                has this ticket any more.
+        """
         if self._queueing.reports.threads_of(granted):
             return TicketEvent.BEGIN
         run = await self._host.rows.run_to_change(granted.run)
@@ -78,7 +83,11 @@ class Dequeuing:
         return ticket.is_for(self._queueing.queue_name(run), actor_to_text(self._host.reference))
 
     async def _is_orphan(self, claim: RunRow) -> bool:
-        """Return whether a row is the slot request of a queued workflow's call whose run is paused, ended or gone."""
+        """Return whether a row is a slot request that is no longer needed.
+
+        A slot request is the row with which a run waits in a queue when it calls a queued workflow. It is no longer
+        needed if that run has paused, has ended or was deleted.
+        """
         if not claim.is_claim or claim.parent is None:
             return False
         run = await self._host.rows.run(claim.parent.run)

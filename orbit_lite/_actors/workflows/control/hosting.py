@@ -120,9 +120,9 @@ class Workflows:
         return runs is not None and bool(runs.services.waiters.by_run or runs.executions.by_run)
 
     async def reread_clock(self) -> None:
-        """Wake all executions to recompute their timers, because the time of day was set.
+        """Wake all runs in memory so that they recompute their timers. Call this after the system clock was changed.
 
-        They wait by the event loop's clock, so they would not notice by themselves.
+        The runs sleep by the event loop's monotonic clock, so they would not notice the change by themselves.
         """
         for count, execution in enumerate(self._executions(), start=1):
             execution.notifications.notify()
@@ -130,7 +130,15 @@ class Workflows:
                 await asyncio.sleep(0)
 
     async def lend(self, call: ActorCall, actor: AddressableReference, run_id: str) -> None:
-        """Offer the queue slots of `actor`'s run `run_id` to the run that `call` awaits here. Raises OrbitError."""
+        """Let one run share its queue slots with another run that it waits for, so that a full queue cannot deadlock.
+
+        Raises OrbitError.
+
+        Args:
+            call: a call that waits for the borrowing run on this node.
+            actor: the actor of the lending run.
+            run_id: the id of the lending run.
+        """
         cell = self._cells.get(call.reference) if call.awaited else None
         runs = None if cell is None else runs_in(cell)
         if runs is not None:
@@ -254,10 +262,11 @@ class Workflows:
             call.stage = stage
 
     async def _view_without_claim(self, cell: Cell, call: ActorCall, database: Database) -> RunView | None:
-        """Answer "status" or "wait" from the run's saved row, without taking the actor over.
+        """Answer a "status" or "wait" request from the run's saved row, without activating the run's actor.
 
-        This applies if a node of another cluster on the same database may be running the actor; see `strangers`.
-        Return None if the call should take an ordinary turn instead.
+        This is for a run that a node of another cluster, which shares the database, may be executing. An activation
+        here would take the actor away from that node; see `strangers`. In all other cases, return None: the call then
+        takes an ordinary turn.
         """
         if cell.durable is not None and not database.has_strangers:
             return None
@@ -335,7 +344,11 @@ class Workflows:
     async def _run_or_pass(
         self, cell: Cell, call: ActorCall, give: _Give[_Result], request: RunRequest | Stop
     ) -> _Result:
-        """Serve a status or stop request in its turn, or bypass the mailbox if the actor stays busy for long."""
+        """Serve a request for a run's status, cancellation or termination, even if the run's actor is busy.
+
+        The call first waits in the mailbox like any other. If a step or a long call keeps the actor busy, the call
+        leaves the mailbox and is served without a turn.
+        """
         passed = OverloadedError("the actor is held")
         runs: ActorRuns | None = None
         timer: asyncio.TimerHandle
@@ -362,7 +375,10 @@ class Workflows:
         return give(view, "the result")
 
     async def _start_and_wait(self, cell: Cell, call: ActorCall) -> Json:
-        """Start a run for a caller that knows only the method's name, and return the run's result."""
+        """Serve a call of a workflow method by its plain name: start a run, wait for its end, and return its result.
+
+        This is for callers that do not know that the method is a workflow. A scheduled call only starts the run.
+        """
         name = call.method
         target = Target(self.engine.system, cell.reference, cell.actor_type.methods[name])
         text = render_arguments(call.arguments) if isinstance(call.arguments, tuple) else call.arguments

@@ -71,9 +71,10 @@ def _import_engine() -> type[Workflows]:
 
 
 def note_programs(catalog: Catalog, declared: WorkflowCatalog) -> None:
-    """Import the engine, and record a digest of the code, as soon as an actor type with workflows is registered.
+    """Watch the registration of actor types: for each type with workflows, import the engine and digest its code.
 
-    A later digest would depend on what the steps have imported, or on files that are not running yet.
+    The digest serves to detect deploys, and must be computed right at registration. Later it would also depend on the
+    modules that steps have imported since, or on source files that were replaced on disk but are not running.
     """
 
     def note() -> None:

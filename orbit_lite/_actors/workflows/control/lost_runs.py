@@ -41,12 +41,16 @@ _DELIVERY_PAUSES: Final = (0.02, 0.05, 0.1, 0.1, 0.2, 0.5, 1.0, 2.0, 4.0)
 async def keep_checking(
     check: Callable[[], Awaitable[bool]], news: asyncio.Event, *, is_shared: Callable[[], bool]
 ) -> NoReturn:
-    """Repeat a check until cancelled.
+    """Call `check`, which looks for lost runs, again and again until this task is cancelled.
+
+    While there is nothing to look for, the pauses grow. In the end the loop waits only for `news`, unless `is_shared`
+    returns True.
 
     Args:
-        check: returns whether it must be repeated soon.
-        news: set when the check may find something again.
-        is_shared: returns whether dormant recoveries can also appear without news, as in a database.
+        check: makes one check, and returns whether the next check must follow soon.
+        news: an event that is set when there may be something to find again.
+        is_shared: returns whether there can be something to find without `news` being set, as when other nodes write to
+            the same database.
     """
     pause = _MIN_PAUSE
     while True:
@@ -69,10 +73,14 @@ async def keep_checking(
 
 
 class OwnRecoveries:
-    """Compares one actor system's dormant recoveries with its executions, and fires those of lost runs.
+    """Finds and restarts the runs that one actor system has lost from memory, although they are saved as running.
+
+    Each running run has a recovery: a scheduled call that restarts it. A *dormant* recovery never falls due by itself.
+    This class reads the system's dormant recoveries, and makes one due if its run is not executing.
 
     Args:
-        may_run: returns whether the node has its lease. Until then, its copy of the records may be outdated.
+        may_run: returns whether the node has its lease. Without it, the node's copy of the saved records may be
+            outdated, so nothing is checked.
     """
 
     def __init__(self, records: Records, recoveries: Recoveries, may_run: Callable[[], bool]) -> None:
@@ -87,7 +95,10 @@ class OwnRecoveries:
         self._follows_loss = False
 
     async def check(self) -> bool:
-        """Check the next page of dormant recoveries, and further pages while runs are lost. Raises OrbitError.
+        """Read the next page of this system's dormant recoveries, and restart their runs if those are not executing.
+
+        A dormant recovery is a scheduled call that restarts a run, but never falls due by itself. If a page reveals a
+        lost run, the next page is checked at once. Raises OrbitError.
 
         Returns:
             Whether there may be dormant recoveries, so that another check should follow soon.
@@ -129,10 +140,13 @@ class OwnRecoveries:
 
 
 async def fire_orphans(records: Records, living: Callable[[], Collection[NodeId]]) -> None:
-    """Restart the runs of the shards that are gone, by making their dormant recovery calls due. Raises OrbitError.
+    """Restart the runs that were executing on shards (event loops of nodes) that no longer exist. Raises OrbitError.
+
+    Such a run may have a dormant recovery: a scheduled call that restarts it, but never falls due by itself. This
+    function makes those calls due.
 
     Args:
-        living: returns the shards that still run. They are skipped, since each checks its own recoveries.
+        living: returns the shards that still run. They are skipped, since each looks for its own lost runs.
     """
     due = RUNNING_RUN_DUES.start
     kept: set[int] | None = None

@@ -188,7 +188,10 @@ class Operations:
     # ------------------------------------------------------------ for nodes
 
     async def serve(self, *arguments: Any) -> object:
-        """Serve a call of WORKFLOW, and return its JSON answer."""
+        """Handle one internal message of the workflow engine, and return the answer as a JSON value.
+
+        The message arrives as the arguments of a call of the actor's system method WORKFLOW; see `messages`.
+        """
         host = self._host
         services = self._services
         call = cast(ActorCall, current_call.get())

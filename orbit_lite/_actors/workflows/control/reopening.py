@@ -33,10 +33,13 @@ def refusal(problem: str) -> InvocationFailed:
 
 
 def locate_failure(run: RunRow, rows: Sequence[StepRow], replay: Replay) -> None:
-    """Set `run.failed_at`, the position where the run's failure began, from a replay of its rows.
+    """Work out from which point a failed run must be retried, and store that position in `run.failed_at`.
+
+    The point is where the failure began: after it, the run has only cleaned up. `replay` is a replay of the run's code
+    against `rows`.
 
     Raises:
-        InvocationFailed: no retry can help.
+        InvocationFailed: a retry would fail again in the same way.
     """
     main = replay.main
     unasked = replay.history.required.values()
@@ -70,7 +73,10 @@ def locate_failure(run: RunRow, rows: Sequence[StepRow], replay: Replay) -> None
 
 
 def refuse_if_failed(run: RunRow, replay: Replay) -> None:
-    """Raise InvocationFailed if the replay of a retried run has failed already."""
+    """Raise InvocationFailed if a retry of a failed run would fail again before it runs any step.
+
+    `replay` has run the workflow's code against the step rows as the retry would leave them.
+    """
     if replay.mismatch or not replay.has_stopped or replay.main.cancelled() or replay.next_arguments is not None:
         return
     error = replay.misuse or replay.main.exception()
@@ -90,10 +96,12 @@ def refuse_if_failed(run: RunRow, replay: Replay) -> None:
 
 
 async def rows_for_retry(records: Records, run: RunRow, rows: Sequence[StepRow], retry: Retry) -> list[RowChange]:
-    """Return the step rows that a retry changes, each with its replacement, or with None to delete it.
+    """Return the changes that a retry makes to a failed run's step rows.
+
+    Each change is a pair: the old row, and the new row or None if the old row is deleted.
 
     Raises:
-        InvocationFailed: an unforced retry may do harm, in this run or in a descendant.
+        InvocationFailed: the retry is not forced, and may do harm in this run or in one of its descendants.
     """
     changes, doubt = _plan(run, rows, records.now(), retry)
     if retry is Retry.FORCED:
@@ -151,9 +159,10 @@ def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple
 
 
 def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
-    """Return what a retry keeps of a step row that was written after the run's failure, or None to delete the row.
+    """Convert a step row that was written after the run's failure began for a retry. Return None to delete the row.
 
-    The rows of steps and of received signals are kept as *spares*: the retried code gets them if it asks again.
+    Such rows come from the run's cleanup. The rows of steps and of received signals are kept, and flagged as *spare*.
+    The retried code need not request a spare row. If it does request the same step or signal, it gets that row.
     """
     if not row.is_work and not row.result:
         return None
@@ -177,7 +186,9 @@ def reopen(row: StepRow, now: int, retry: Retry) -> StepRow:
 
 
 def _numbers_to_reopen(run: RunRow, rows: Sequence[StepRow], point: int) -> set[int]:
-    """Return the numbers of the step rows that a retry runs again: those that caused the failure or were cut short.
+    """Return the row numbers of the steps that must run again when a failed run is retried.
+
+    These are the steps that have caused the failure, and the steps that the failure has interrupted.
 
     Args:
         point: the position in the run at which the failure began.

@@ -65,14 +65,14 @@ _MAX_FLAGS: Final = 10_000
 
 
 class _ScheduleFlag(NamedTuple):
-    """The arguments of a schedule flag: the dormant scheduled call that shows that a schedule exists.
+    """The arguments of a schedule flag: a scheduled call that never falls due, and only shows that a schedule exists.
 
     Attributes:
-        operation: always "mark", a stored name.
+        operation: always "mark". Flags are saved with this name, so it cannot change.
         method: the name of the workflow.
-        version: the version of the schedule's rule.
-        due: the schedule's next time.
-        node: the node whose proposal was the last to succeed.
+        version: a digest of the schedule's workflow, rule and time zone.
+        due: when the schedule's next run is due.
+        node: the node that has last updated the schedule's saved state.
     """
 
     operation: str
@@ -83,15 +83,19 @@ class _ScheduleFlag(NamedTuple):
 
 
 class Scheduler:
-    """Starts the runs of a node's `@workflow(every=…)` schedules, and its checks of queued and of paused runs.
+    """Starts a node's periodic workflows, which `@workflow(every=…)` declares, when they are due.
+
+    It also starts the node's background checks of queued runs and of paused runs.
 
     Args:
         node: the node's id, as text.
         deliveries: finds and cancels scheduled calls.
         check_clock: returns once the node's clock agrees with the cluster's.
-        is_held: returns whether a restore has paused all scheduled work, or this node is behind the others.
-        is_alone: no other node can ever use its records.
-        is_left_to_stranger: takes a workflow's label. Returns whether a node of another cluster follows its schedule.
+        is_held: returns whether no run may be started now, because a restore has paused all scheduled work or because
+            this node lags behind the others.
+        is_alone: no other node can ever use this node's store.
+        is_left_to_stranger: takes a workflow's label, and returns whether a node of another cluster on the same
+            database starts that workflow's periodic runs.
     """
 
     def __init__(
@@ -193,7 +197,10 @@ class Scheduler:
                 await asyncio.sleep(_BACKOFF.after(min(failures, _FAILURES_BETWEEN_WARNINGS), random.random()))
 
     async def _advance(self, schedule: Schedule, saved: ScheduleState) -> ScheduleState:
-        """Wait until a schedule is due or its saved state is outdated, and propose the next state to its actor.
+        """Wait until a schedule's next run is due. Then ask its actor to start that run and save the next due time.
+
+        The saved state may also need a correction before that, because the schedule's rule has changed or the clock was
+        set back. Then the actor is asked to save only the corrected state.
 
         Returns:
             The state that is saved afterwards.
@@ -268,15 +275,17 @@ class Scheduler:
                     return
 
     async def _cancel_if_removed(self, number: int, call: LaterCall, began: int) -> bool:
-        """Cancel a schedule's flag if the schedule has left the code. Raises OrbitError.
+        """Cancel a schedule flag if the deployed code no longer declares its schedule. Raises OrbitError.
+
+        A schedule flag is a scheduled call that never falls due, and only shows that a schedule exists.
 
         Args:
-            number: the number of the flag's scheduled call.
+            number: the number by which that scheduled call is cancelled.
             call: the flag.
             began: when this node has started.
 
         Returns:
-            False if it is too early to decide, so that the flag must be checked again.
+            False if it is too early to decide, so that the flag must be checked again; otherwise True.
         """
         flag = _ScheduleFlag(*json.loads(call.arguments))
         actor_type = call.target.addressable_type

@@ -24,9 +24,10 @@ _FIRED: Final = "fired "
 
 
 async def take_proposal(host: RunHost, starter: Starter, proposal: ScheduleProposal) -> ScheduleState:
-    """Advance a schedule as a node proposes, unless the saved state differs from what the node has seen.
+    """Compare and set a schedule's saved state as a node requests, and start the run that is due, if any.
 
-    Start the proposal's run, if it has one, and return the state then in force. Call it in a turn.
+    Several nodes may send the same request. So nothing changes if the saved state is no longer the state that the
+    sender has seen. Return the schedule's state afterwards. Call this in a turn.
     """
     method = proposal.method
     flag_name = f"schedule of {method}"
@@ -60,9 +61,13 @@ async def take_proposal(host: RunHost, starter: Starter, proposal: SchedulePropo
 
 
 async def _fired_times(host: RunHost, method: str, version: str, row: list[Any] | None) -> list[int]:
-    """Return the time ranges in which a version of a cron rule has fired; see `plans`.
+    """Return the time ranges for which a cron schedule has already started its runs, in the format of `plans`.
 
-    `row` is the schedule's saved row, or None.
+    They keep a run from starting twice after the clock was set back.
+
+    Args:
+        version: the digest of the schedule's rule. Times of another version do not count.
+        row: the schedule's saved row, or None.
     """
     if not row or row[0] != version:
         return []
@@ -83,7 +88,10 @@ async def _unused_id(host: RunHost, run_id: str) -> str:
 
 
 async def _start_unless_open(host: RunHost, starter: Starter, method: str, run: DueRun, last_id: str) -> str:
-    """Start a schedule's run, unless its previous run had not ended when the new run was due.
+    """Start a periodic workflow's run, or skip it if the previous run was still going on at the new run's due time.
+
+    Args:
+        last_id: the id of the previous run, or "".
 
     Returns:
         The id of the new run, or `last_id` if the new run was skipped.

@@ -53,8 +53,8 @@ async def new_run(
 ) -> RunRow:
     """Validate a launch, and return the row of its new run, which is not saved yet. Raises OrbitError.
 
-    `salt` must differ for all runs that the actor creates in one millisecond. `Starter.start` describes the other
-    arguments.
+    The run's unique id is a hash of its actor, `run_id`, the current millisecond and `salt`. So runs that one actor
+    creates in the same millisecond need different salts. `Starter.start` describes the other arguments.
     """
     workflow = host.actor_type.method(method)
     if not is_workflow(workflow.function) or not isinstance(arguments, str):
@@ -163,7 +163,11 @@ class Starter:
         return run
 
     async def _set_aside(self, run: RunRow) -> None:
-        """Rename an ended run, so that a new run can take its id. Until it expires, its id ends with its uid."""
+        """Rename an ended run, so that a new run can take its id.
+
+        The ended run stays saved until it expires. Its new id is the start of the old id, then "~" and its unique
+        `uid`.
+        """
         host = self._host
         host.unschedule(FAILED_RUN + run.id)  # first, because it refuses code that may not change the actor
         self._executions.discard(run.id)  # that of a terminated run may not have noticed yet

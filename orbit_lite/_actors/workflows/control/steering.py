@@ -58,9 +58,9 @@ class Steering:
         """Cancel, terminate, resume or retry a run, as `action` says.
 
         Args:
-            came: when the request has arrived; see `Stop`.
-            is_repeat: the same request was sent before. Only a new request ends a paused run without its `finally`
-                blocks.
+            came: when the request has arrived, in Unix milliseconds; see `Stop`.
+            is_repeat: the sender has made this request before, and only waits for its effect. This matters for a paused
+                run: a new cancellation may end it without running its `finally` blocks, but a repeat never does.
         """
         if action in (Action.RETRY, Action.FORCE_RETRY):
             if run.status is not RunState.FAILED:
@@ -168,8 +168,12 @@ class Steering:
     async def _lift_pause(self, run: RunRow) -> None:
         """Remove the reasons for a run's pause, because an operator has resumed the run.
 
-        Saved values of an unknown version are taken to need no upgrade, and changed step data are accepted. A step
-        that has paused the run is tried again, or keeps its `step_key()` despite its changed arguments.
+        What that means depends on the reason:
+
+        - If it is unknown whether the run's saved values need an upgrade, they are assumed to need none.
+        - If a deploy has changed the data of saved steps, the new data are accepted.
+        - If a step has failed and paused the run, the step is tried again.
+        - If a retried step has other arguments than before, it keeps its `step_key()` all the same.
         """
         host = self._host
         if problem_of_paused(run) is Problem.UNKNOWN_UPGRADE:

@@ -49,10 +49,12 @@ class Spreading:
         host.open_work.append(self._callers)
 
     def spread(self, call: ActorCall, stop: Stop, view: RunView) -> RunView:
-        """Start forwarding a stop to a run's descendants, and make `call` wait for that after its turn.
+        """Start to forward a run's cancellation or termination to its descendants, and delay the answer to `call`.
+
+        The call waits for the forwarding after its turn has ended, so it does not block the actor.
 
         Returns:
-            The provisional answer, which the caller gets if its wait ends first.
+            The answer that the caller gets if its time is up before the forwarding has finished.
         """
         host = self._host
         if call.transaction is not None or delivery_of(call.id):
@@ -78,10 +80,12 @@ class Spreading:
         self._host.deactivate_if_unused()
 
     async def _reach_all(self, stop: Stop) -> bool:
-        """Interrupt the steps and stop the child runs that a saved cancellation or termination affects.
+        """Carry out a run's saved cancellation or termination: interrupt its running steps, and stop its child runs.
+
+        A cancellation spares the steps and children that the workflow's code shields.
 
         Returns:
-            True once that is done; False if the callers must repeat their request.
+            True once that is done. False if stopping a child has failed, so that the callers must repeat their request.
         """
         host = self._host
         for pause in _PAUSES:

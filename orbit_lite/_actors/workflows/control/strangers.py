@@ -30,7 +30,9 @@ _UNDER_WAY: Final = (StepState.STARTED, StepState.RETRYING)
 
 
 async def wait_for_steps(cell: Cell, database: Database) -> None:
-    """Wait until activating the actor would undo no step of another cluster's node on the same database.
+    """Delay an actor's activation while a node of another cluster, which shares the database, runs a step on it.
+
+    An activation takes the actor away from that node. A running step that changes actors would then be undone.
 
     Raises:
         OrbitError: such a step lasts too long, or the store cannot be read.

@@ -45,7 +45,10 @@ class Strays:
     # ------------------------------------------------------------ for their homes
 
     def is_at_home(self, actor: AddressableReference) -> bool:
-        """Return whether an actor is placed on this node. No other member then asks about the actor's steps."""
+        """Return whether the cluster has assigned an actor to this node.
+
+        If so, no other node runs the actor, so no other node will ask this process for the outcomes of its steps.
+        """
         return self._shared.ownership.epoch_of(actor) is not None
 
     async def report(self, question: Question) -> Report:
@@ -80,9 +83,10 @@ class Strays:
         return report._replace(has_lost_lease=self._kept.has_lost_lease(actor, run_id))
 
     def _end_lost_execution(self, actor: AddressableReference, run_id: str) -> None:
-        """End a run's execution if its node has lost the lease, so that its step functions become strays.
+        """End a run's execution if this node has lost its lease, but keep the run's step functions and their outcomes.
 
-        After the process was suspended, a question may arrive before the node has ended the actors of its lost lease.
+        Call this before answering another node's question about one of those steps. Normally the lost lease has ended
+        the execution already. But if this process was suspended, the question can arrive first.
         """
         cell = self._shared.cells.get(actor)
         runs = None if cell is None or cell.is_exclusive() else runs_in(cell)
@@ -94,7 +98,10 @@ class Strays:
             execution.tasks.let_go()
 
     def _late_threads(self, name: str) -> list[asyncio.Future[None]]:
-        """Return a future for each thread or worker that has outlived the step with the `full_name` in `name`."""
+        """Return a future for each thread or worker process that still runs a step's function after the step has ended.
+
+        `name` identifies the step; see `full_name`.
+        """
         jobs = self._shared.threads.of_steps(lambda step: step.full_name == name)
         return [job.released for job in jobs if job.is_abandoned]
 
@@ -137,7 +144,11 @@ class Strays:
                     await asyncio.sleep(0)
 
     async def _cancel_unwanted(self, actor: AddressableReference, run_id: str) -> None:
-        """Cancel a run's stray steps whose saved rows no longer name this process. Raises OrbitError."""
+        """Cancel the step functions that a run has left in this process, if the run no longer needs them.
+
+        The run's actor has left this process. A function is still needed only while its step's saved row says that this
+        process runs it. Raises OrbitError.
+        """
         records = cast(Records, self._shared.records)
         effects = list(self._kept.of_run(actor, run_id).values())  # later effects may be newer than the rows
         run = await saved_run(records, actor, run_id)
@@ -162,13 +173,20 @@ class Strays:
             await asyncio.sleep(runners.tick)
 
     async def _reach_anyone(self) -> None:
-        """Raise OrbitError unless the node has a lease, reaches a peer, or has no peers."""
+        """Check that this node is not cut off from its cluster, and raise OrbitError if it is.
+
+        The check passes if the node has a valid lease, if another member answers, or if there is no other member.
+        """
         others = self._runners.others
         if others is not None and self._shared.ownership.permit() is None:
             await others.reach_peer(self._runners.hold)
 
     def _end_functions(self) -> None:
-        """Cancel the stray steps that run as coroutines or in workers. A thread cannot be stopped, so it is kept."""
+        """Cancel the step functions that still run here although their actors have left this process.
+
+        Coroutines and functions in worker processes are cancelled. A function on a thread cannot be stopped, so it goes
+        on and stays tracked.
+        """
         jobs = self._shared.threads.of_steps(lambda _: True)
         on_threads = {job.step.full_name for job in jobs if job.step is not None and job.lane is Lane.STEP}
         ended = [

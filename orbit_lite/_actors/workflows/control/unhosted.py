@@ -89,10 +89,11 @@ class UnhostedRuns:
 
 
 class _Edit(RunWriter):
-    """The changes that one call makes to the runs of an actor whose class no node hosts.
+    """Collects and commits the changes that one call makes to the runs of an actor whose class no node hosts.
 
     Args:
-        record: the actor's saved record, which is claimed only if anything changes.
+        record: the actor's saved record. Before a commit, this node takes ownership of the record, as an activation
+            would. It does not do so if the call changes nothing.
     """
 
     def __init__(self, engine: Engine, records: Records, actor: AddressableReference, record: Life) -> None:
@@ -104,9 +105,13 @@ class _Edit(RunWriter):
         self._terminated: RunRow | None = None
 
     async def apply(self, message: messages.Message, method: str | None) -> RunView | None:
-        """Buffer the changes for a request, and return its answer, or None if it needs the actor's code.
+        """Serve a request about a run without the actor's class. The changes are saved only by `commit`.
 
-        `method` is the workflow that a caller has named, or None for an internal call.
+        Args:
+            method: the name of the workflow that the caller has called, or None for an internal message.
+
+        Returns:
+            The answer, or None if the request cannot be served without the actor's class.
         """
         match message:
             case RunRequest() if self._record.version:
@@ -138,7 +143,10 @@ class _Edit(RunWriter):
         return None
 
     async def _tidy_up(self, message: messages.Message, run_id: str) -> bool:
-        """Serve a scheduled call about a run. Return False if the call must stay scheduled until a host appears."""
+        """Serve a scheduled call about a run, such as its expiry, although no node hosts the class of the run's actor.
+
+        Return False if that is impossible. The call then stays scheduled until a node hosts the class.
+        """
         run = await self.rows.run(run_id)
         if run is None:  # if the run still has its own call, a rename has moved the run, and will move the calls
             return not await self.records.recorded(self.reference, run_call_name(run_id))
@@ -155,9 +163,9 @@ class _Edit(RunWriter):
         return True
 
     async def _drop_claims(self, run: RunRow) -> None:
-        """Delete a run's slot requests: the rows of its calls of queued workflows.
+        """Delete a run's slot requests: the rows with which it holds or awaits slots for its calls of queued workflows.
 
-        Their queues notice the deletion at the next check of their slot holders.
+        The queues are not told. Each frees its slots when it next checks whether their holders still exist.
         """
         claim_ids = [claim_id async for claim_id in self.rows.claim_ids(run)]
         for claim_id in claim_ids[:PAGE_ITEMS]:

@@ -83,10 +83,13 @@ class Agenda:
         return earliest
 
     def hasten_retries(self, now: int) -> bool:
-        """Make each step due at once whose retry was scheduled before the clock was set back.
+        """After the clock was set back, make the steps that wait for a retry due at once.
+
+        This affects each step whose retry was scheduled at a moment that now lies in the future. Only the step that is
+        due first is tested for that at the start. If it is not affected, nothing is changed.
 
         Returns:
-            Whether the step that is due first was such a step. If it was not, no other step is examined or changed.
+            Whether any step was made due.
         """
         if not self.steps or not _was_put_off_after(self.steps[0], now):
             return False

@@ -220,7 +220,10 @@ class StepAttempt(ABC):
         return [] if self.request.row is None else self.request.row.calls
 
     def _leave_callees(self) -> None:  # noqa: B027  # only steps with actors have slots
-        """Release the admission slots of the other actors that the step has called, while it waits for its own run."""
+        """Let other steps use the actors that this step has called, by releasing its admission slots for them.
+
+        This is called while the step waits for its run to check for a cancellation. The base class does nothing.
+        """
 
     # ------------------------------------------------------------ before the function
 
@@ -259,9 +262,10 @@ class StepAttempt(ABC):
         return self._is_wanted()
 
     async def _wait_for_late_threads(self) -> bool:
-        """Delay a cancelled run's cleanup step until the threads of the run's earlier steps have ended.
+        """Before a cancelled run's cleanup step begins, wait for the run's earlier step functions that still run.
 
-        Return whether the step may still begin.
+        Cancelling a step cannot stop its thread, so the function may outlast the step. Return whether the cleanup step
+        may still begin.
         """
         late = await self._progress.late_threads()
         if not late:
@@ -272,9 +276,10 @@ class StepAttempt(ABC):
         return self._is_wanted()
 
     async def _let_run_look(self) -> bool:
-        """Wait until the run has checked for a cancellation and other events. Return whether the step may begin.
+        """Delay this step while the run may have a cancellation that it has not read yet.
 
-        A run takes events only between two outcomes, so its steps must leave a gap between them.
+        The run can handle such an event only between two steps, so steps that followed each other without a gap would
+        keep it from doing so. Return True once the step may begin, or False if the node drains.
         """
         while not self._host.engine.is_draining:
             if not self._progress.waiting.has_unread_cancel:
@@ -310,7 +315,11 @@ class StepAttempt(ABC):
             raise _Unsaved(error.message + advice) from error
 
     def _outcome(self, event: StepEvent) -> StepRow:
-        """Create the row for the step's outcome, and reserve its place in the order in which outcomes are delivered."""
+        """Create and return the row for the step's result or failure. The row is not saved yet.
+
+        The workflow's code receives outcomes in the order of their rows. So this also reserves the outcome's place in
+        that order, and later outcomes wait behind it.
+        """
         request = self.request
         row = self._ledger.row_for(request, event)
         if self._row is None:
@@ -354,9 +363,10 @@ class StepAttempt(ABC):
         )
 
     def _has_failed_request(self, error: BaseException) -> bool:
-        """Return whether the cluster has failed any request that the step's function has made.
+        """Return whether the step's function has sent a request that the cluster could not serve.
 
-        For a function in a worker process, only its exception shows that.
+        Such failures are recorded for a function in this process. For a function in a worker process they are not, so
+        `error`, the function's exception, is also searched for one.
         """
         refusals = [link for link in chain_of(error) if isinstance(link, OrbitError) and not is_answer(link)]
         return self.waits.has_failed_request or bool(refusals)

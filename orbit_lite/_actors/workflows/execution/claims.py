@@ -44,16 +44,27 @@ class Claims:
 
     @property
     def needs_update(self) -> bool:
-        """Whether the rows of the run's calls of queued workflows may be outdated, so `update` must precede a step."""
+        """Whether `update` must be called before the run's next step begins.
+
+        That is so if the run may have begun or ended a call of a queued workflow, or got a slot for one, and the rows
+        that represent such calls in their queues do not show that yet.
+        """
         return bool(self._changed) or self._may_have_leftovers
 
     def hear(self, signal: str) -> None:
-        """If a signal belongs to a call that waits for a slot, have the next `update` check that call."""
+        """Note the arrival of a signal, which may announce a queue slot for one of the run's calls of queued workflows.
+
+        If a waiting call expects a signal of this name, the next `update` checks that call.
+        """
         if signal in self._queued:
             self._changed[self._queued[signal]] = None
 
     def hold_back(self, request: Request) -> bool:
-        """Delay a step or inner call until the queued call around it has a slot. Return False if it need not wait."""
+        """Delay a request that was made inside a call of a queued workflow, until that call has got its queue slot.
+
+        The request is a step, or a further call of a queued workflow. Return True if it is delayed, and False if it may
+        begin now.
+        """
         call = call_around(request)
         if call is None or self._ledger.replay.is_cancelled:  # cleanup must not wait for a slot
             return False
@@ -63,9 +74,10 @@ class Claims:
         return True
 
     def first_queued(self, count: int) -> list[ChildRun]:
-        """Return the run's oldest `count` calls of queued workflows that still wait for a slot.
+        """Return the first `count` of the run's calls of queued workflows that still wait for a slot, the oldest first.
 
-        They are returned as `ChildRun`s, because `status` and the lending of slots treat such calls as child runs.
+        These calls are no separate runs. They are described as `ChildRun`s because the code that reports a run's
+        status, or shares its queue slots, handles them like child runs.
         """
         actor = actor_to_text(self._host.reference)
         claims = (call.queued_call.claim for call in islice(self._queued.values(), count))

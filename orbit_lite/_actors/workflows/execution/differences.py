@@ -26,9 +26,10 @@ _ROWS_PER_TURN: Final = 8
 
 
 async def accept_if_cancelled(host: RunHost, run: RunRow, rows: Sequence[StepRow]) -> None:
-    """Let a cancelled run accept step data that a deploy has changed, as `resume` would.
+    """If a run is being cancelled, let it go on even if a deploy has changed the data of its saved steps.
 
-    A pause would only keep the run from cleaning up.
+    Such a change can pause a run until an operator calls `resume`. For a cancelled run, the pause would only prevent
+    its cleanup.
     """
     program = host.program
     is_deployed = any(row.program not in ("", program) for row in rows)
@@ -37,9 +38,10 @@ async def accept_if_cancelled(host: RunHost, run: RunRow, rows: Sequence[StepRow
 
 
 async def keep_outcomes(ledger: Ledger) -> None:
-    """Save the changed step data that `resume` has accepted, so that no later deploy pauses the run for them.
+    """Handle the replayed steps whose data, such as the fields of their arguments, differ from their saved rows.
 
-    Log a warning for all other changed data.
+    If an operator has accepted the difference with `resume`, save the new data's digests in the row. A later deploy
+    then does not pause the run for the same difference. For any other difference, log a warning.
     """
     program = ledger.replay.history.program
     accepted: list[tuple[StepRow, StepRow | None]] = []

@@ -156,9 +156,10 @@ class Driver:
         return False
 
     async def _hold_new_children(self) -> bool:
-        """Delay a cancelled run's new child runs until the functions of its abandoned steps have ended.
+        """Before a cancelled run starts new child runs, wait for its earlier step functions that still run.
 
-        The run's cleanup steps are delayed in the same way. Return whether this method had to wait.
+        Cancelling a step cannot stop its thread, so the function may outlast the step. The run's cleanup steps wait for
+        such functions too. Return whether there was anything to wait for.
         """
         late = await self.progress.late_threads() if any(map(_is_new_child, self._ledger.unsaved)) else {}
         if late:
@@ -220,9 +221,10 @@ class Driver:
         self._notifications.notify()
 
     async def _finish_passed_step(self, stop: Stop) -> None:
-        """Repeat the step that held the actor when a cancellation was saved, and then let the cancellation take effect.
+        """After a crash, run an interrupted step again before the run's saved cancellation takes effect.
 
-        A crash has interrupted that step, so it may be half done.
+        The cancellation was saved while that step occupied the actor, and was to be applied after the step. The crash
+        may have left the step's work half done, so the step is finished first.
         """
         inherited = self._stops.inherited
         passed = [(due, step) for due, _, step in self._agenda.steps if self._ledger.key_of(step) == stop.passed]

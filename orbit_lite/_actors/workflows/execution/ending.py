@@ -50,7 +50,11 @@ class Ending:
         self._was_paused = run.status is RunState.PAUSED
 
     def log_task_errors(self, replay: Replay, *, has_ended: bool) -> None:
-        """Log the exceptions of the workflow's tasks. Until the run ends, the code may still await those tasks."""
+        """Log the exceptions of the workflow's tasks that the workflow's code has not awaited.
+
+        If the run has ended, they are logged as errors. Otherwise they are only warnings, since the code may still
+        await those tasks.
+        """
         for error in replay.loop.unseen_errors(only_new=not has_ended):
             replay.results.reveal_causes()
             _log.log(
@@ -66,7 +70,11 @@ class Ending:
     # ------------------------------------------------------------ a pause
 
     async def pause_for_mismatch(self, replay: Replay, mismatch: Mismatch) -> None:
-        """Pause a run whose code no longer matches its saved steps, and save what `resume` will have to do."""
+        """Pause a run because its code no longer matches its saved steps.
+
+        The run's row also records what a later `resume` must do: accept changed step data, try a failed step again, or
+        let a step keep its `step_key()`.
+        """
         run = self._run
         is_disputed = mismatch.kind is MismatchKind.OTHER_DATA
         run.was_warned |= mismatch.kind is MismatchKind.OTHER_PYTHON

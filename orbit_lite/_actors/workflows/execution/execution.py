@@ -83,12 +83,13 @@ def new_replay(host: RunHost, run: RunRow, rows: Sequence[StepRow], findings: Fi
 class Execution:
     """A run while it is in memory: it loads the run's rows, replays its code, and continues the run.
 
-    A turn creates it, and that turn may still be rolled back. So the execution reads the run only after that turn.
+    An execution is created during a turn of the run's actor. That turn's changes to the run may still be rolled back,
+    so the execution reads the run only after the turn has ended.
 
     Args:
         origin: why the execution begins.
         listed: the actor's executions, by run id. The caller adds this execution, which removes itself when it ends.
-        restart: begins another execution of the run with an id.
+        restart: takes a run's id, and begins a new execution of that run.
     """
 
     def __init__(
@@ -128,7 +129,10 @@ class Execution:
 
     @property
     def is_parked(self) -> bool:
-        """Whether the run is in memory although its saved status is not "running", so it has no recovery call."""
+        """Whether the run is still in memory although its saved status is no longer "running", as when it only waits.
+
+        Only a "running" run has a recovery call, the scheduled call that restarts it after a crash.
+        """
         return self.run is not None and self.run.status is not RunState.RUNNING
 
     @property
@@ -148,7 +152,11 @@ class Execution:
 
     @property
     def has_seen_cancel(self) -> bool:
-        """Whether no cancellation of the run is still unread, and the rows of the requests it has ended are saved."""
+        """Whether the run has fully handled its cancellation, if it has one.
+
+        That requires that no cancellation signal is unread, and that the rows of the cancelled steps and waits are
+        saved.
+        """
         if CANCEL in self.notifications.unread:
             return False
         return self._driver is None or not self._driver.progress.ledger.unsaved
@@ -264,9 +272,10 @@ class Execution:
         return True
 
     async def _is_elsewhere(self, run: RunRow) -> bool:
-        """Return whether a node of another cluster on the same database (a stranger) executes the run.
+        """Return whether a node of another cluster, which shares the database, is executing the run.
 
-        The run's recovery call then tells that node of anything that has arrived for the run.
+        This node then need not forward anything that has arrived for the run. The other node notices it when it next
+        gets the run's recovery call, the scheduled call that each running run has.
         """
         database = self._host.cell.shared.database
         if database is None or self._origin is Origin.NEW:
@@ -276,7 +285,10 @@ class Execution:
         return run.id in await database.runs_of_strangers(self._host.reference)
 
     def _is_loss_explained(self, rows: Sequence[StepRow]) -> bool:
-        """Return whether a database fault or a lost lease, and not the run, has ended its last execution."""
+        """Return whether a database fault or a lost lease explains why the run's previous execution has ended abruptly.
+
+        If so, the run is not suspected of having crashed its node.
+        """
         host = self._host
         is_runner = host.runner and any(row.runner == host.runner for row in rows)
         if is_runner and host.engine.effects.has_lost_lease(host.reference, self._run_id):

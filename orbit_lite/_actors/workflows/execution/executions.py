@@ -99,7 +99,11 @@ class Executions:
         return execution
 
     def stop_if_terminated(self, run_id: str) -> None:
-        """Stop a run's execution before the actor's next work, unless the running turn is rolled back."""
+        """Arrange to stop the execution of a run that the running turn has terminated.
+
+        The turn may still be rolled back. So the execution is stopped only before the actor's next turn, and only if
+        the run has really ended. Until then, the execution begins nothing new.
+        """
         if run_id in self.by_run:
             self._host.before_turn.append(partial(self._stop_if_ended, run_id))
             self.notify(run_id, CANCEL)  # so it begins nothing before its next turn

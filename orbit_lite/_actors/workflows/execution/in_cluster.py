@@ -67,7 +67,10 @@ _INTERRUPTED: Final = texts_of(InvocationFailed("the step was interrupted after 
 
 
 class _NoSlot(Exception):
-    """The step's transaction has aborted, and must wait for a slot of an actor that it calls; see `Slots`."""
+    """Raised when a step's transaction has aborted because too many steps are using an actor that it calls.
+
+    The step waits for an admission slot of that actor, and then runs the transaction again; see `Slots`.
+    """
 
 
 class _ClusterAttempt(StepAttempt):
@@ -85,7 +88,10 @@ class _ClusterAttempt(StepAttempt):
 
     @abstractmethod
     async def _run_admitted(self) -> None:
-        """Run the step, now that it has its slot. Raises _NoSlot if it must wait for another actor's slot."""
+        """Run the step, now that it has an admission slot: the permission to use its actor; see `Slots`.
+
+        Raises _NoSlot if the step calls another actor that has no free slot, and must first wait for one.
+        """
 
     async def _perform(self) -> None:
         engine = self._host.engine
@@ -200,9 +206,10 @@ class _InTurn(_ClusterAttempt):
         return False
 
     def _identify(self, call: ActorCall) -> None:
-        """Give the turn's call the step's stable id, so that the step's own calls get the same ids after a crash.
+        """Give `call`, in whose turn the step runs, the step's id, which stays the same after a crash.
 
-        A retried method gets stable ids in the same way.
+        The ids of the calls that the step makes are derived from this id. So if the step runs again, its calls get the
+        same ids as before. An ordinary method that is retried works in the same way.
         """
         call.id = self._call.identify()
         call.attempt = self._call.attempt
@@ -258,10 +265,11 @@ class MethodAttempt(_InTurn):
         host.contention.note(self.request.name, method, began=began, ended=host.loop.time(), waiting=waiting)
 
     def _write_interrupted(self, calls: list[MadeCall]) -> None:
-        """Write a provisional "interrupted" failure as the step's row, before the method runs.
+        """Before the step's method runs, write a provisional row that shows the step as failed by an interruption.
 
-        If a transaction of the method commits and the method itself does not, that transaction commits this row. The
-        row then keeps the method from running again.
+        Normally the real outcome replaces this row before anything is committed. But the method may commit a
+        transaction of its own, and then be interrupted. That transaction has then saved this row, which keeps the
+        method from running again and repeating the transaction.
         """
         self._row = None  # an earlier try of this turn was rolled back
         row = self._outcome(StepEvent.FAIL)
@@ -284,7 +292,7 @@ class _Transacting(_ClusterAttempt):
 
     @abstractmethod
     async def _add_outcome(self, transaction: LocalRun, result: str) -> None:
-        """Make the step's outcome a part of its transaction."""
+        """Write the step's result inside the step's transaction, so that both are committed together."""
 
     def _prepare(self, transaction: LocalRun) -> None:
         """Configure the transaction before each try of the step's function."""

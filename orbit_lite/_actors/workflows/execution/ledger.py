@@ -93,9 +93,10 @@ class Ledger:
         return key_for(self.name_of(request))
 
     def _child_id(self, request: Request) -> str:
-        """Return the id of the child run that a request starts: the id in the request's row, or else a computed id.
+        """Return the id of the child run that a request starts.
 
-        The computed id depends on the step's name, which changes when a job is renamed.
+        A new child's id is computed from the step's name. That name changes if a job is renamed, so an id that is
+        already saved in the request's row takes precedence.
         """
         if request.row is not None and request.row.child is not None:
             return request.row.child.id
@@ -161,10 +162,10 @@ class Ledger:
         return row
 
     def date(self, request: Request | None, row: StepRow, came: int) -> None:
-        """Set `row.came`, the time at which a request's outcome has arrived.
+        """Store in `row.came` the time at which a request's outcome has arrived, which is normally `came`.
 
-        If the workflow's code had not yet received some earlier outcomes at that time, the time is moved back to
-        before those outcomes.
+        Earlier outcomes may still have been on their way to the workflow's code at that time. The code must then treat
+        this outcome as having arrived before it reacted to them. So a time before those outcomes is stored instead.
         """
         if came in self._delayed:
             came = self._delayed.start - 1
@@ -183,9 +184,10 @@ class Ledger:
         self.line[request] = None
 
     def settle(self, request: Request, row: StepRow | None) -> None:
-        """Record how an attempt has ended. `row` is the row that it has saved, or None.
+        """Record how an attempt at a step has ended. `row` is the row that the attempt has saved, or None.
 
-        An outcome fills the request's reserved place in the delivery order. Anything else frees that place.
+        The attempt may have reserved a place in `line`, the queue of outcomes for the workflow's code. If `row` holds
+        the step's result or final failure, it takes that place. Otherwise the reservation is removed.
         """
         if row is not None and row.is_outcome and request in self.line:
             self.line[request] = row
@@ -197,17 +199,20 @@ class Ledger:
             request.due = row.due
 
     def confirm(self, request: Request) -> None:
-        """Record that the commit of a request's outcome has ended, after the code has received that outcome early.
+        """Record that a step's commit has ended. Use this if the code has received the outcome before that commit.
 
-        This frees the outcome's place in the delivery order. The outcome counts as delivered only from now on.
+        The step is removed from `line`, the queue of outcomes, so that later outcomes can be delivered. When `date`
+        decides whether another outcome has arrived before this outcome's delivery, the current time counts as the time
+        of delivery.
         """
         del self.line[request]
         self._delayed = range(self._delayed.start, self.host.now())
 
     def deliver(self) -> None:
-        """Pass outcomes to the replay in order, up to the first outcome whose commit is not decided yet.
+        """Pass the waiting outcomes to the workflow's code, in the order of their rows.
 
-        First give rows to the new results of outside steps (steps that are no actor methods).
+        Stop at the first outcome whose commit may still be refused. Before all that, create rows for the results that
+        outside steps (steps that are no actor methods) have returned since the last call.
         """
         for step, result, stamp in self.results:
             if step.row is not None and step in self.replay.pending:
@@ -222,7 +227,10 @@ class Ledger:
             self.replay.offer(request, row)
 
     def _complete(self, step: Request, earlier: StepRow, result: str, stamp: str) -> None:
-        """Create the "completed" row of an outside step, and deliver it or queue it for delivery."""
+        """Create the "completed" row for the result of an outside step (a step that is no actor method).
+
+        The row goes to the replay at once, unless earlier outcomes are still waiting. Then it is queued behind them.
+        """
         if earlier is self._newest and earlier.number == self.next_number - 1 and not earlier.is_added:
             outcome = earlier
             outcome.status = STEP_TRANSITIONS[earlier.status][_COMPLETE]
@@ -284,7 +292,7 @@ class Ledger:
     # ------------------------------------------------------------ the unsaved rows, in a turn
 
     def fitting(self) -> int:
-        """Return how many of the unsaved requests fit into one turn's commit."""
+        """Return how many requests from the front of `unsaved` can be written within one turn's limit on bytes."""
         size = 0
         for count, request in enumerate(self.unsaved):
             size += _BYTES_PER_ROW
@@ -323,7 +331,11 @@ class Ledger:
             self.host.rows.save_steps(self.run, changes)
 
     def write_lone(self) -> None:
-        """Write the row of a wait or sleep that was left unsaved while it was the run's only request."""
+        """Write the row of `lone`, a sleep or a wait for a signal whose saving was postponed, if there is one.
+
+        Saving is postponed while such a request is the only thing that the run waits for. It has no effect and races
+        with nothing, so its row can join a later commit.
+        """
         if self.lone is not None and self.lone.row is None and self.lone in self.replay.pending:
             self.host.rows.save_step(self.run, *self._renew_row(self.lone, _START))
         self.lone = None

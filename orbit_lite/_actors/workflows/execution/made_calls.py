@@ -44,7 +44,10 @@ class _Sent:
 
 
 class MadeCalls:
-    """Records the actor calls of one attempt at a step, and answers repeated calls from earlier attempts.
+    """Keeps a retried step from repeating the actor calls that its earlier attempts have made.
+
+    It records the calls of the current attempt. If an earlier attempt has made the same call, the call is not sent, and
+    gets the earlier result.
 
     Args:
         earlier: the calls that earlier attempts have made, with their results.
@@ -96,10 +99,13 @@ class MadeCalls:
         return result
 
     async def to_save(self) -> list[MadeCall] | None:
-        """Return the actor calls to save in a failed step's row, or None if they are too large. Raises OrbitError.
+        """Return the actor calls that a failed step's next attempt must not repeat, with their results.
 
-        The store tells which calls have taken effect. A call whose answer the callee has stored has run, even if its
-        reply was lost. A call without a stored answer has changed nothing, and may be repeated.
+        Return None if they are too large to save in the step's row. Raises OrbitError.
+
+        A reply may have been lost, so the store is asked which calls have taken effect. An actor saves its answer to a
+        call together with the call's changes. So a call with a saved answer has run, and a call without one has changed
+        nothing and may be repeated.
         """
         records = self._records
         calls = list(self._earlier)

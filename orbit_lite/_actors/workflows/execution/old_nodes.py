@@ -25,9 +25,10 @@ class WaitsForDeploy(Exception):
 
 
 def needs_deploy(error: BaseException, find_type: Callable[[str], ActorDefinition | None]) -> bool:
-    """Return whether an error shows that the callee's node runs other code than this program.
+    """Return whether a call has failed only because the called actor's node runs another version of the program.
 
-    That is so if the node has refused a method, or a number of arguments, that this program's class accepts.
+    That is the case if that node has rejected the method's name or the number of arguments, although the actor's class
+    in this process accepts them.
     """
     if isinstance(error, BaseExceptionGroup):
         return all(needs_deploy(inner, find_type) for inner in error.exceptions)

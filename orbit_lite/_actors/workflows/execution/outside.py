@@ -61,9 +61,10 @@ class OutsideAttempt(StepAttempt):
         return super().problem
 
     async def _take_outcome(self, runner: str) -> None:
-        """Wait while the process `runner` runs the step's function, and then take over its result or raise its failure.
+        """Get the step's outcome from the process `runner`, which has begun the step, instead of running the step here.
 
-        If that process has neither, return without a result.
+        If the function still runs there, wait for its end. Then store its result in this attempt, or raise
+        FailedElsewhere. If that process is gone or does not know the step, return without storing a result.
         """
         host = self._host
         run = self._ledger.run

@@ -165,11 +165,14 @@ class Progress:
     # ------------------------------------------------------------ the commit of a step's transaction
 
     def commit(self, request: Request, outcome: StepRow, changes: ChangeSet) -> Awaitable[None] | None:
-        """Commit a step's transaction, and let the code continue at once, so that its next rows join the same commit.
+        """Commit a step's transaction, but first give the step's result to the workflow's code, if that is safe.
+
+        The code runs until it waits again. The rows of its new requests are added to the same commit, which saves a
+        second commit.
 
         Returns:
-            The commit, which fails as `Records.commit` does. None if the code must not continue early: then the caller
-                commits `changes`, which contain the outcome, as they are.
+            The commit, which fails as `Records.commit` does. Or None if the code must not get the result early: then
+                nothing was done, and the caller commits `changes`, which already contain the step's outcome.
         """
         if not self._is_next(request) or not self._can_only_fail_by_fault(changes):
             return None
@@ -206,9 +209,10 @@ class Progress:
         return ledger.run.id not in self.services.stops.pending
 
     def _can_only_fail_by_fault(self, changes: ChangeSet) -> bool:
-        """Return whether only a fault, such as a crash, can make this commit fail.
+        """Return whether this commit is safe enough for the workflow's code to get the step's result before it ends.
 
-        The commit must also have room for more rows, and no other work may be due right after it.
+        Three things must hold. Only a fault, such as a crash, can make the commit fail, and no refusal by the store.
+        The commit has room for the rows of the code's next requests. And no other work waits for the actor.
         """
         activation = self._host.turns.activation
         if changes.nested or activation.state is None or activation.has_written() or self._host.cell.mailbox.depth:
@@ -250,7 +254,10 @@ class Progress:
     # ------------------------------------------------------------ the end of an attempt
 
     def settle(self, request: Request, row: StepRow | None) -> None:
-        """Record the row that an attempt has saved, if any. A step without an outcome goes back on the agenda."""
+        """Record how an attempt at a step has ended. `row` is the row that the attempt has saved, or None.
+
+        If the step has no result or final failure yet, it is put back on the agenda, to be attempted again.
+        """
         if self.is_committing:
             self.is_committing = False
             self.ledger.confirm(request)

@@ -61,20 +61,24 @@ class ChildStarts:
         self.unconfirmed[request] = _Start(self._clock)
 
     def next_order(self) -> int:
-        """Return a sequence number that orders a due step after all children so far; pass it to `wait`.
+        """Return a sequence number for a step that is about to begin.
 
-        Those children must have their rows already.
+        Given this number, `wait` waits for the child runs that were added before this call, and not for later ones. The
+        rows of those children must be written already.
         """
         self._clock += 1
         return self._clock
 
     async def wait(self, began: int, callee: AddressableReference | None, is_wanted: Callable[[], bool]) -> None:
-        """Wait until the children that were requested before a step have started. Raises ChildNotStarted or OrbitError.
+        """Wait until the child runs that the code has requested before a step have started.
+
+        Raises ChildNotStarted if such a child cannot start yet, or OrbitError.
 
         Args:
-            began: the step's number from `next_order`. The commits up to then must be durable.
-            callee: the actor that the step calls. A child that needs a deploy delays only the calls of its own actor.
-            is_wanted: ends the wait by returning False.
+            began: the step's number from `next_order`. The commits from before that call must be durable.
+            callee: the actor that the step calls, if any. A child that cannot start until new code is deployed delays
+                the step only if the child runs on this actor.
+            is_wanted: returns whether the step should still run. If it returns False, the wait ends.
         """
         async with self._lock:
             earlier = list(takewhile(lambda item: item[1].added < began, self.unconfirmed.items()))

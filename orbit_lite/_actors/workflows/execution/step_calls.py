@@ -43,7 +43,10 @@ def current_key() -> str:
 
 
 class StepCall(ActorCall):
-    """The pseudo-call in whose name a step calls actors. It holds no turn, so callees may call the run's actor."""
+    """An object that acts as the current call while a step runs, so that the step's calls of actors have a caller.
+
+    Unlike a real call, it does not occupy the run's actor. So the actors that the step calls may call that actor back.
+    """
 
     __slots__ = ("holds_actors", "source")
 
@@ -62,7 +65,11 @@ class StepCall(ActorCall):
 
 
 class ReceiptedStepCall(StepCall):
-    """A `StepCall` whose transaction may save the step's row as a receipt; see `activation.receipts`."""
+    """A `StepCall` whose transaction can commit without waiting for the run's actor, if that actor is busy.
+
+    The step's row is then saved in a scheduled call, a *receipt*, which later carries the row to the run; see
+    `activation.receipts`.
+    """
 
     __slots__ = ()
 

@@ -42,7 +42,10 @@ class RunTasks:
         self.effects: dict[Request, Effect] = {}
 
     def spawn(self, work: Callable[..., Awaitable[None]], context: Context, *arguments: object) -> asyncio.Task[None]:
-        """Start `work(*arguments)` as a task of the execution. It spares the two callbacks that `Tasks.spawn` adds."""
+        """Start `work(*arguments)` as a task of the execution, and return the task.
+
+        The general helper `Tasks.spawn` is not used, because it adds two callbacks to each task.
+        """
         task = create_task(self._guarded(work, *arguments), name=self._name, context=context, loop=self._host.loop)
         self._all[task] = None
         return task
@@ -77,7 +80,11 @@ class RunTasks:
         return asyncio.current_task() in self._all
 
     def note_written(self, request: Request) -> None:
-        """Record that the running turn has written a step's outcome, which is then remembered until it is durable."""
+        """Record that the running turn has written a step's outcome.
+
+        The outcome stays in memory until the turn's commit is durable, so that the step's function need not run again
+        if the commit is lost.
+        """
         effect = self.effects.pop(request, None)
         if effect is not None:
             self._host.written_effects.add(effect)

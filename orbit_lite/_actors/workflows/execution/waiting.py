@@ -23,7 +23,10 @@ _POSITION_BYTES: Final = 8
 
 
 class Waiting:
-    """Delivers signals, children's ends, queue slots and timeouts to a run's code, in their order of arrival."""
+    """Delivers the events for which a run waits to its code, in their order of arrival.
+
+    Such an event is a signal, the end of a child run, the grant of a queue slot, or the expiry of a timer.
+    """
 
     def __init__(self, services: Services, ledger: Ledger, notifications: Notifications) -> None:
         self._host = services.host

@@ -14,7 +14,11 @@ from orbit_lite._actors.workflows.replay.tasks.branches import is_nested
 
 
 class Additions:
-    """Records which added requests of one replay may run, and which of them have failed."""
+    """Tracks the added requests of one replay: which may run, and which have failed.
+
+    An added request is a step, wait or timer that a deploy has inserted into the code, before steps that the run has
+    already saved.
+    """
 
     def __init__(self) -> None:
         #: The names of the added requests that may run.
@@ -23,15 +27,22 @@ class Additions:
         self.failed: list[StepRow] = []
 
     def note_saved(self, row: StepRow) -> None:
-        """Note a newly saved outcome. Unless its result is None, require new trials for all added requests.
+        """Note a newly saved outcome. Unless its result is None, no added request may run before it is checked again.
 
-        Any other result may lead the code down a path that no trial replay has checked.
+        Added requests are those that a deploy has inserted before saved steps. They were allowed after trial replays
+        with made-up results. A real result other than None may lead the code down a path that no trial has checked, so
+        the trials must be repeated.
         """
         if row.result != "null":
             self.proven.clear()
 
     def note_delivered(self, request: Request, row: StepRow) -> None:
-        """Update `failed`, the list of the failed steps that changed code has added, when the code gets an outcome."""
+        """Update the list `failed` when the workflow's code receives an outcome.
+
+        The list has the failed steps that a deploy has inserted, and from which the code has not gone on. An outcome
+        other than a timer's shows that its task has gone on. So the earlier failures of that task, of its ancestors and
+        of its descendants are removed.
+        """
         if row.kind is StepKind.SLEEP:
             return
         self.failed = [
@@ -44,5 +55,8 @@ class Additions:
 
 
 def may_lead_on(pending: Iterable[Request]) -> bool:
-    """Return whether any pending request may lead the code to further saved rows. The timer of a timeout cannot."""
+    """Return whether the outcome of any pending request could make the code go on and request further saved steps.
+
+    Any request could, except the timer behind a timeout.
+    """
     return any(request.target != LIMIT for request in pending)

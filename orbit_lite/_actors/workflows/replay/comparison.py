@@ -26,7 +26,13 @@ from orbit_lite._actors.workflows.replay.requests import Request, named
 
 
 class Reason(enum.Enum):
-    """Why a saved row may belong to another step than the step that has matched it. The module lists the cases."""
+    """The reason to suspect that a replayed step has matched another step's saved row, when their data differ.
+
+    Attributes:
+        ORDER: another step of the same name has the row's data, so the steps may come in another order.
+        DEPLOY: there was a deploy since the row was saved, and the run has several steps of this name.
+        SPARE: the row is left from the cleanup that the run did before it was retried with `force`.
+    """
 
     ORDER = enum.auto()
     DEPLOY = enum.auto()
@@ -58,13 +64,15 @@ class Doubt(NamedTuple):
 
 
 class Comparison:
-    """Compares the data of each step in one replay with the data in the step's saved row.
+    """Detects the steps of one replay whose data differ from the data that the step had when its row was saved.
+
+    A step's data are the values inside its function and its argument objects. They are compared by their digests.
 
     Attributes:
-        asked: by step name, the data digests of all steps that the code has asked for, in order.
+        asked: by step name, the data digests of all steps that the code has requested, in order.
         differences: the steps that have matched a row with other data, each with that row.
         suspects: the names of the steps in `differences`, and of the steps that have matched a row of another task.
-        deployed: by step name, the first difference from a row that was saved before a deploy.
+        deployed: by step name, the first difference whose row was saved before a deploy.
     """
 
     def __init__(self, history: History) -> None:
@@ -116,10 +124,10 @@ class Comparison:
             self._reordered.setdefault(row.name, Doubt(Reason.ORDER, request, row))
 
     def _is_permutation(self, request: Request, row: StepRow) -> bool:
-        """Record that a step's data differ from its row's data.
+        """Record that a step's data differ from its saved row's data, and return whether only the order has changed.
 
-        Returns:
-            Whether the differing steps of this name so far have the same data as their rows, only in another order.
+        The result considers all steps of this name that have differed so far. It is True if these steps, taken
+        together, have exactly the data of their rows.
         """
         counts = self._unbalanced[row.name]
         for signature, change in ((self._signature(request), 1), (self._signature(row), -1)):
@@ -129,7 +137,10 @@ class Comparison:
         return not counts
 
     def _check_order(self, request: Request, taken: StepRow | None) -> None:
-        """Raise a doubt about the steps' order if another step has matched the row that has this request's data.
+        """Check whether an earlier step of this replay has taken the saved row that has this request's data.
+
+        The steps may then come in another order than when they were saved. That suspicion is recorded as a `Doubt` if
+        the request would run, or if there was a deploy since the row was saved.
 
         Args:
             taken: the row that the request has matched instead, if any.
@@ -147,7 +158,10 @@ class Comparison:
         return step.name, step.digest, step.target, self._history.data_of(step)
 
     def moved_names(self) -> set[str]:
-        """Return the names of the steps that have taken a row with other data, although another row has their data."""
+        """Return the names of the steps that seem to come in another order than when their rows were saved.
+
+        Such a step was matched with a row that has other data, while a different row has exactly the step's data.
+        """
         saved = {self._signature(row) for row in self._history.unasked.values()} | self._displaced.keys()
         names = {request.name for request, _ in self.differences if self._signature(request) in saved}
         return (names | self._reordered.keys()) - self._history.findings.unstable

@@ -18,7 +18,10 @@ from orbit_lite._runtime.program import variables_of
 
 
 class ClassMoved(Exception):
-    """Raised when the class of a saved exception has moved or is gone. The message follows "the step has raised"."""
+    """Raised when the class of a step's saved exception has moved to another module, or was removed.
+
+    The message is a sentence fragment. It is meant to be shown after the words "the step has raised".
+    """
 
     def __init__(self, module: str, name: str) -> None:
         super().__init__(

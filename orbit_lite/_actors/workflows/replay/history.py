@@ -53,7 +53,10 @@ Matches = dict[Request, StepRow]
 
 
 class _Level(NamedTuple):
-    """One level of strictness for matching: the properties in which a request and a saved row must agree."""
+    """One rule for matching requests with saved rows: it says in which properties the two must agree.
+
+    Matching tries several such rules in turn, from the strictest to the loosest.
+    """
 
     #: Returns the attributes that must be equal.
     attributes: Callable[[Request | StepRow], object]
@@ -80,7 +83,10 @@ _LEVELS: Final = (_EXACT, _OTHER_TASK, _OTHER_DATA, _IN_PLACE, _ANY_TIME, _ANYWH
 
 
 class _Index(NamedTuple):
-    """A lookup table of saved rows by their matching key at one level. A row stays in it after it is matched."""
+    """A lookup table of a run's saved step rows, by the key that one matching rule (`_Level`) compares.
+
+    A row may still be listed after a request has been matched with it.
+    """
 
     #: The rows by key, and again by key and branch, in the order in which they were asked for.
     rows: defaultdict[object, deque[StepRow]]
@@ -103,7 +109,10 @@ class Findings:
 
     @property
     def count(self) -> int:
-        """The number of facts that replays have learned about the code, not counting those in `reordered`."""
+        """The total number of entries in `durations`, `unstable` and `by_given_data`.
+
+        If it has grown, a replay has learned something new about the code. `reordered` is not counted.
+        """
         return len(self.durations) + len(self.unstable) + len(self.by_given_data)
 
 
@@ -221,16 +230,19 @@ class History:
     # ------------------------------------------------------------ the data of steps
 
     def data_of(self, step: Request | StepRow) -> str:
-        """Return the digest of a step's data, in the format that all saved rows of the step's name have.
+        """Return the digest by which the data of a request or a saved row are compared.
 
-        That is the digest of release 0.3.0 if that release has saved one of the rows.
+        Release 0.3.0 computed this digest differently. If that release has saved any row with this step's name, its
+        digest is used for all steps of that name, so that they stay comparable.
         """
         return step.values if step.name in self.earlier_names else self.compared_data(step)
 
     def compared_data(self, step: Request | StepRow) -> str:
         """Return the digest by which a step's data are compared with a saved row.
 
-        That is `data`, or `given_data` if this step's fields with a default factory, such as `uuid4`, are ignored.
+        Normally that is `step.data`. But fields with a default factory, such as `uuid4`, can differ in each replay. If
+        earlier replays have found that for this step's name, the result is `step.given_data`, which leaves such fields
+        out.
         """
         if step.given_data and step.name in self.findings.by_given_data:
             return step.given_data
@@ -243,7 +255,10 @@ class History:
         return bool(row.values) and request.values != row.values
 
     def is_deployed_since(self, row: StepRow) -> bool:
-        """Return whether a row was saved before a deploy that neither `resume` nor `cancel` has accepted."""
+        """Return whether a row was saved by another version of the program than the version that runs now.
+
+        The result is False once the run has accepted the running version, through a `resume` or a cancellation.
+        """
         return row.program not in ("", self.program) and not self._is_accepted
 
     def _detail(self, item: Request | StepRow) -> str:
@@ -253,12 +268,14 @@ class History:
         return "" if item.name in self._unstable else self.data_of(item)
 
     def settle_spare(self, request: Request) -> StepRow | None:
-        """Decide whether a step gets the spare row that it has skipped because of other data.
+        """Decide whether a step gets a spare row that it did not match at first because their data differ.
 
-        A spare row is left from the cleanup before a forced retry of the run.
+        A spare row is a row from the cleanup that a failed run did before it was retried with `force`. If further
+        replays have shown that the step's data differ every time, the difference means nothing, and the step gets the
+        row.
 
         Returns:
-            The row, if the step's data have turned out to differ in every replay; otherwise None.
+            The row if the step gets it; otherwise None.
         """
         row = self.passed_spares.pop(request)
         if request.name not in self.findings.unstable or id_of(row) not in self.unasked:
@@ -269,9 +286,10 @@ class History:
     # ------------------------------------------------------------ where the code stands
 
     def next_expected(self) -> StepRow | None:
-        """Return the first saved row that the code has yet to ask for, or None.
+        """Return the first saved row that the replayed code has not requested yet, or None.
 
-        Rows that are not required are skipped once the code has gone past their position.
+        Some rows, such as those of timers, are optional: changed code need not request them. An optional row is skipped
+        once the replay has passed the point at which the row was originally requested.
         """
         while self._expected:
             row = self._expected[0]
@@ -289,7 +307,13 @@ class History:
     # ------------------------------------------------------------ matching
 
     def match(self, requests: list[Request]) -> Matches:
-        """Return the rows of the requests that the code has made since its last outcome, and set their counts."""
+        """Find the saved row of each request that the code has made since it last received an outcome.
+
+        This also sets each request's `count`, its number among the requests of the same kind and name.
+
+        Returns:
+            The rows, by request. A request without a saved row is left out.
+        """
         matches: Matches = {}
         if self._old_rows is not None:
             self._old_rows.match(requests, matches, partial(self._take, matches))
@@ -336,10 +360,13 @@ class History:
         self._used_ids.add(id_of(request))
 
     def _match_unchanged(self, requests: list[Request], matches: Matches) -> None:
-        """Match steps with the rows that the same program has saved at the same place, even if their data differ.
+        """Match steps with rows that the same version of the program has saved at the same point of the run.
 
-        A group of equal steps is matched only with a group of as many rows. Their data or their tasks decide the pairs
-        only if that works for the whole group. Otherwise the steps are paired in order.
+        The code has not changed, so a step and a row match even if their data differ.
+
+        Several steps may look alike, as in a `gather`. They are matched only if there are exactly as many such rows.
+        They are paired by their data if that gives every step a row, or else by their tasks if that does. Otherwise
+        they are paired in order.
         """
         groups = defaultdict(list)
         for request in requests:
@@ -360,10 +387,12 @@ class History:
                 self._take(matches, request, row)
 
     def _match_corrected(self, requests: list[Request], matches: Matches) -> None:
-        """Match a retried step with its row although its arguments were corrected, so that it keeps its `step_key()`.
+        """After a retry of the run, match each failed step with its row even if the step's arguments have changed.
 
-        If an earlier attempt has read that key, the run pauses until `resume` confirms that the work is the same. If no
-        attempt has read it, and a step of the same name has completed, the step counts as another item of a loop.
+        The arguments may have been corrected, and with its old row the step keeps its `step_key()`. There are two
+        special cases. If an earlier attempt has read that key, the run pauses until `resume` confirms that the step
+        still does the same work. If no attempt has read the key, and a step of the same name has completed, the step is
+        taken for another item of a loop, and is not matched.
         """
         place_of = attrgetter("kind", "name", "target", "launches", "branch", "anchor")
         names = {(request.branch, request.anchor): request.name for request in requests if request.work is not None}
@@ -406,9 +435,10 @@ class History:
                 self._match_group(level, key, group, matches)
 
     def _key(self, level: _Level, item: Request | StepRow) -> object:
-        """Return the key in which a request and a row must agree to match at a level.
+        """Return the value that must be equal for a request and a saved row to match under the rule `level`.
 
-        A timer's key includes the number of earlier step outcomes. Matched across a step, a timer could fire early.
+        For a timer, the value includes how many steps had ended before it. Otherwise a timer after a step could match
+        the row of a timer before that step, and would fire too early.
         """
         detail = self._detail(item) if level.with_detail else ""
         steps_before = bisect_right(self._step_positions, item.after) if item.kind is _SLEEP else 0
@@ -424,10 +454,10 @@ class History:
         return index
 
     def _match_group(self, level: _Level, key: object, group: list[Request], matches: Matches) -> None:
-        """Match a group of requests that have the same key with saved rows of that key.
+        """Match requests that look alike under the rule `level` with the saved rows that have the same `key`.
 
-        If exactly as many rows were asked for together, the requests and rows are paired in order. Otherwise each
-        request takes a row of its own branch.
+        If exactly as many such rows were originally requested at the same moment, the requests and the rows are paired
+        in order. Otherwise each request takes a row that its own task has saved.
         """
         if level not in self._indexes:
             self._indexes[level] = self._build_index(level)
@@ -466,7 +496,11 @@ class History:
         return [row for row in islice(rows, count) if id_of(row) in self.unasked]
 
     def _may_take(self, level: _Level, request: Request, row: StepRow) -> bool:
-        """Return whether a request may match a row with the same key, but perhaps another duration or other data."""
+        """Return whether a request may use a saved row that has the same matching key.
+
+        The key does not always cover a timer's duration or a step's data. This method decides whether a difference in
+        those rules the row out.
+        """
         if request.kind is _SLEEP:
             is_surely_its_row = level.is_in_place or self._claim(request) == self._claim(row)
             return is_surely_its_row or row.hint not in self.findings.durations
@@ -488,9 +522,10 @@ class History:
         return _ANY_TIME.attributes(item), self._detail(item), item.branch
 
     def _check_claims(self, requests: list[Request]) -> None:
-        """Detect a request whose own row was already matched with another request that fitted less well.
+        """Detect a request that fits a row exactly, after an earlier request has taken that row by a looser match.
 
-        For a step, that is a mismatch. For a timer, the next replay reserves the row for timers of its duration.
+        For a step, record a mismatch, which pauses the run. For a timer, record the row's duration in `findings`. The
+        next replay then gives the row only to a timer of that duration.
         """
         for request in requests:
             taken = self._loosely_taken.get(self._claim(request))
@@ -505,7 +540,11 @@ class History:
                 self.mismatch = self.mismatch or unclear_place(row)
 
     def _check_arguments(self, new_requests: list[Request]) -> None:
-        """Record a mismatch if an unmatched step stands where an unmatched row of the same name was saved."""
+        """Record a mismatch if a step that seems new is probably a saved step with changed arguments.
+
+        That is assumed if a saved row is still unmatched, has the step's name, and was requested at the same point of
+        the run.
+        """
         if not self._by_anchor:
             for row in self.unasked.values():
                 is_binding = not row.is_added and row.status is not StepState.CANCELLED and not may_be_corrected(row)

@@ -20,12 +20,14 @@ from orbit_lite.model._limits import MOST_STEPS
 
 
 class Visit(NamedTuple):
-    """A record that the workflow's code has created a request or a task, by which a trial detects loops.
+    """A record of where the workflow's code has created a request or a task.
+
+    A trial replay, which runs the code with made-up results, uses these records to detect that the code is in a loop.
 
     Attributes:
         branch: the name of the task that was running.
         place: the call stack in the user's code; see `place_in_code`.
-        position: the replay's position at that moment.
+        position: how far the replay had come through the run's outcomes.
         request: the new request, or None for a new task.
     """
 
@@ -140,13 +142,15 @@ class RequestMaker:
     # ------------------------------------------------------------ requests that are never awaited
 
     def note_used(self, request: Request) -> None:
-        """Note that the code has awaited or cancelled a request."""
+        """Note that the code has awaited or cancelled a request, so that no missing `await` is reported for it."""
         self._unawaited.pop(request, None)
 
     def note_lost(self, request: Request) -> None:
-        """Note that the code has dropped its last reference to a request, so that it can no longer await it.
+        """Note that the workflow's code has dropped its last reference to a request.
 
-        Only the newest request counts as forgotten: an exception may have dropped an older request.
+        If the request was never awaited and is the code's newest request, its `await` was forgotten, and the next
+        `make` raises Misuse. Nothing is noted for an older request, because an exception may have unwound the code
+        before it could await that request.
         """
         if request is self.newest and request in self._unawaited:
             self._forgotten = request

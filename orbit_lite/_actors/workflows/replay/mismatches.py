@@ -58,7 +58,11 @@ def other_arguments(row: StepRow) -> Mismatch:
 
 
 def used_key(row: StepRow) -> Mismatch:
-    """Return the mismatch for a retried step whose arguments have changed after an attempt read its `step_key()`."""
+    """Return the mismatch that pauses a retried run because a failed step now has other arguments.
+
+    It applies if the failed attempt has read its `step_key()`. An outside service may already know that key, so an
+    operator must decide whether the step still does the same work.
+    """
     return Mismatch(
         f"the {named(*id_of(row))} has other arguments than its failed attempt, which may have used its `step_key()`. "
         "If it is the same work, `resume` the run, and the step keeps that key. If it is other work, give the step "
@@ -79,14 +83,22 @@ def unclear_place(step: Request | StepRow) -> Mismatch:
 
 
 def is_required(row: StepRow) -> bool:
-    """Return whether changed code must still ask for a saved row, because its step had an effect or took a signal."""
+    """Return whether the workflow's code must still request a saved step after a deploy, or else the run pauses.
+
+    That holds if the step may have had an effect, or has consumed a signal. Other rows, such as those of timers, may be
+    left out by the new code.
+    """
     if row.is_added or row.kind is _SLEEP:
         return False
     return row.is_outcome or row.kind is StepKind.CHILD or bool(row.attempts or row.calls)
 
 
 def is_under_way(row: StepRow) -> bool:
-    """Return whether a row is an unfinished step or wait that was neither reopened by a retry nor added by new code."""
+    """Return whether a row belongs to a step, or a wait for a signal, that has begun and not finished.
+
+    Two kinds of rows do not count: a step that runs again because its failed run was retried, and a request that a
+    deploy has inserted before saved steps.
+    """
     is_open = row.status in (StepState.STARTED, StepState.RETRYING)
     return is_open and row.kind in (StepKind.STEP, StepKind.WAIT) and not row.spent and not row.is_added
 

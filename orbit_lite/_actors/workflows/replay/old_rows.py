@@ -28,7 +28,11 @@ _Likeness = tuple[StepKind, str, str]
 
 
 def estimate_positions(old_rows: list[StepRow], outcomes: list[StepRow]) -> None:
-    """Set `after` in rows of release 0.2.0, which lack it, by comparing their start times with the run's outcomes."""
+    """Estimate `after` for the step rows of release 0.2.0, which did not save it, and set it in each row.
+
+    `after` says which outcome the code had last received when it requested the step. The estimate takes the last
+    outcome that was saved by the time the step began.
+    """
     for row in old_rows:
         earlier_count = bisect_right(outcomes, (row.began, row.number - 1), key=attrgetter("at", "number"))
         row.after = min(outcomes[earlier_count - 1].number + 1, row.number) if earlier_count else 0
@@ -123,16 +127,22 @@ class OldRows:
                 take(request, row)
 
     def _require_timer(self, request: Request) -> None:
-        """Require that the code asks for the saved timer that has this sleep's name and duration.
+        """If an unmatched saved timer has this sleep's name and duration, flag that timer's row as required.
 
-        If the code never asks for that row, an earlier timer was removed from the code.
+        The run pauses with a mismatch if the code never requests a required row. Here that would show that an earlier
+        timer was removed from the code. Release 0.2.0 identifies timers by counting them, so this sleep would have got
+        the wrong row.
         """
         timer = self._timers.get((request.name, request.due - request.began))
         if timer is not None and id_of(timer) in self._unasked:
             self._required[id_of(timer)] = timer
 
     def _check_order(self, request: Request, row: StepRow | None) -> None:
-        """Report a mismatch if equal requests of several tasks may now come in another order than they were saved."""
+        """Report a mismatch if identical requests of different tasks may have got each other's saved rows.
+
+        Release 0.2.0 tells such requests apart only by their order. Changed code or another version of Python may make
+        them come in another order than when they were saved.
+        """
         likeness = (request.kind, request.name, request.digest)
         last = self._last.pop(likeness, request)
         if row is not None:

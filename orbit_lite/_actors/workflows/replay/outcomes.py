@@ -56,7 +56,10 @@ class Outcomes:
         heappush(self.added if row.is_added else self.regular, (row.number, row, request))
 
     def take(self, pending: Collection[Request], is_behind: bool) -> Outcome | None:
-        """Remove and return the outcome that the code gets next. Return None if there is none, or if it must wait.
+        """Remove and return the outcome that the workflow's code gets next, or return None.
+
+        The result is None if no outcome is queued. It is also None if the next outcome must wait, because a saved row
+        that the code has not requested yet may have come before it.
 
         Args:
             pending: the requests that may run.
@@ -85,10 +88,11 @@ class Outcomes:
         return heappop(self.regular)
 
     def _came_before_additions(self, row: StepRow, pending: Collection[Request]) -> bool:
-        """Return whether a saved outcome may be delivered ahead of the requests that changed code has added.
+        """Return whether the code may get a saved outcome while requests that a deploy has inserted are pending.
 
-        It may if it is the run's earliest undelivered outcome, and arrived before all those requests began. The code
-        may then cancel them.
+        Two things must hold. No saved outcome that the code has yet to request comes before this one. And this outcome
+        arrived before any of the inserted requests began. The code may react to the outcome by cancelling those
+        requests.
         """
         if not row.came:
             return False

@@ -15,14 +15,15 @@ from orbit_lite._actors.workflows.replay.tasks.timeline import Timeline
 
 
 class Patches:
-    """Answers the calls of `patched` in one replay.
+    """Decides, in one replay, whether each call of `ActorContext.patched` takes the new code path or the old one.
 
     Args:
-        rows: the rows from which trials begin. Each new patch is appended, so that trials get the same answers.
-        fresh: a list to which the request of each new patch is appended, for the replay's owner to save.
+        rows: the saved rows against which trial replays run the code. The row of each new patch is appended, so that
+            the trials take the same paths.
+        fresh: the list of requests that have yet to be saved. The request of each new patch is appended.
         maker: creates those requests.
         timeline: the replay's time and position.
-        frontier: the last position from which the run has continued before; see `History`.
+        frontier: the furthest position at which earlier executions of the run have gone on; see `History`.
     """
 
     def __init__(

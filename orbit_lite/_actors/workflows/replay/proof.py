@@ -86,7 +86,11 @@ async def _settled(begin: Callable[[Findings], Replay], findings: Findings) -> R
 
 
 async def prove(replay: Replay) -> None:
-    """Check by trials whether a replay's new requests may run. If they may not, set the replay's `mismatch`."""
+    """Check whether changed workflow code still fits a run's saved steps, before any of its new requests runs.
+
+    The check uses trials: further replays of the code, in which no step really runs. If the code does not fit,
+    `replay.mismatch` is set.
+    """
     await _settle_doubts(replay, partial(_caught_up_trial, replay))
     if replay.has_unproven_additions:
         await _prove_additions(replay)
@@ -135,26 +139,35 @@ async def _find_unstable(replay: Replay, names: set[str], repeat: _Repeat) -> No
 
 
 async def _caught_up_trial(replay: Replay) -> Replay:
-    """Run the workflow's code again through the same outcomes as `replay`, and return that new replay, closed."""
+    """Replay the workflow's code a second time, with the same saved outcomes as `replay`.
+
+    Return the second replay. It is already closed, and serves only to inspect what the code has requested.
+    """
     with closing(replay.again()) as trial:
         await catch_up(trial)
     return trial
 
 
 async def _answered_trial(replay: Replay, plan: Plan) -> Replay:
-    """Run the code again, with made-up answers to its added requests by `plan`, and return that new replay, closed."""
+    """Replay the workflow's code again, with made-up results for the requests that a deploy has inserted.
+
+    `plan` selects those results. Return the new replay. It is already closed, and serves only to inspect what the code
+    has requested.
+    """
     with closing(replay.again()) as trial:
         await Trial(trial, plan).run()
     return trial
 
 
 async def foretell(replay: Replay) -> tuple[Mismatch | None, bool]:
-    """Predict whether a run will pause later, because a step whose data have changed in a deploy will repeat.
+    """Predict whether a deploy that has changed a step's data will pause a run later, although it does not yet.
 
-    Such a step pauses the run only when its name repeats, which it has not yet done in the first round of a loop.
+    Changed data pause a run only if the run has several steps of that name. A run in the first round of a loop has only
+    one so far. So trial replays run the code ahead with made-up results, to see whether the name repeats.
 
     Returns:
-        The mismatch with which the run is expected to pause, or None; and whether a trial has reached that mismatch.
+        The mismatch with which the run is expected to pause, or None; and whether a trial has actually reached that
+            mismatch, as opposed to it being a guess.
     """
     doubts = replay.comparison.deployed
     await _find_unstable(replay, set(doubts), partial(_caught_up_trial, replay))
@@ -180,10 +193,11 @@ async def foretell(replay: Replay) -> tuple[Mismatch | None, bool]:
 
 
 async def _prove_additions(replay: Replay) -> None:
-    """Check by trials that the code reaches all saved rows whatever its added requests return.
+    """Check that the requests which a deploy has inserted cannot keep the code from reaching the run's saved steps.
 
-    On success, allow those requests to run. Otherwise set the replay's `mismatch`. The check begins again after a new
-    finding that may help.
+    The code is replayed several times, with different made-up results for those requests. If each such trial reaches
+    all required rows, the requests are allowed to run. Otherwise `replay.mismatch` is set. But if a trial has learned
+    something new about the code (see `Findings`), the check first starts over with that knowledge.
     """
     findings = replay.history.findings
     abandoned = set(replay.history.unasked)  # the rows that no trial has asked for
@@ -217,11 +231,14 @@ async def _prove_additions(replay: Replay) -> None:
 
 
 def _shortfall(replay: Replay, trial: Trial, number: int) -> Mismatch | None:
-    """Return a mismatch if a trial replay has missed a saved row, or was the last trial allowed; otherwise None.
+    """Return the mismatch if a finished trial replay shows that changed code does not fit the run; otherwise None.
+
+    The code does not fit if the trial has not reached a saved row that it must reach. It also counts as not fitting if
+    the limit on the number of trials is reached.
 
     Args:
-        replay: the replay whose added requests are being checked.
-        trial: a trial that has finished.
+        replay: the real replay, whose newly inserted requests are being checked.
+        trial: the trial, which has run the code with made-up results for those requests.
         number: how many trials came before it.
     """
     of_trial = trial.replay.shortfall()

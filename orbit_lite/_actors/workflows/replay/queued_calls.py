@@ -30,7 +30,11 @@ _is_in_method: ContextVar[bool] = ContextVar("orbit_lite.in_workflow_method", de
 
 
 def call_around(request: Request) -> Request | None:
-    """Find the innermost open queued call around `request`. Return that call's request for a slot, or None."""
+    """Find the call of a queued workflow inside which the code has made `request`.
+
+    If such calls are nested, take the innermost call that has not ended. Return the request with which that call waits
+    for its queue slot, or None if there is no such call.
+    """
     call = None if request.context is None else request.context.get(_current_call)
     if call is None or call.queued_call.is_open:
         return call
@@ -49,15 +53,17 @@ def slot_holder(request: Request, run: RunRow) -> RunRow:
 
 
 class OwnCalls:
-    """Runs the calls that a workflow's code makes to workflows of its own actor, in one replay.
+    """Runs the calls that a workflow's code makes to other workflows of its own actor, in one replay.
+
+    If the called workflow has a queue, the call first waits for a slot in that queue.
 
     Args:
         main: the run's own workflow method.
         methods: all methods of the actor's type.
         loop: the event loop that runs the code.
         maker: creates the requests for slots.
-        patches: saves the position from which on the run asks for slots, so that adding or removing a queue does not
-            change the run's past.
+        patches: records from which point on the run's calls wait for slots. So the earlier part of the run replays as
+            before, even if a deploy adds or removes a queue.
         may_queue: whether calls may begin to wait in their queues.
     """
 

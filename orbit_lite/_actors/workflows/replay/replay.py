@@ -231,7 +231,10 @@ class Replay:
         return True
 
     def suppose(self, request: Request, result: object) -> None:
-        """In a trial, give an added request a made-up result, and run the code until it waits again."""
+        """Give a request a made-up result, and run the workflow's code until it waits again.
+
+        Only a trial replay uses this, to see where the code goes after a request that a deploy has inserted.
+        """
         self.timeline.position = max(self.timeline.position, request.after)
         self.timeline.has_added = True
         request.future.set_result(result)
@@ -280,7 +283,11 @@ class Replay:
         self.mismatch = self.mismatch or self.history.mismatch
 
     def _take_up(self, request: Request, row: StepRow | None) -> None:
-        """Queue a new request as answered, pending, delayed or cancelled, depending on its saved row, if it has one."""
+        """Decide what happens with a request that the code has just made, by the saved row that it has matched.
+
+        Without a row, the request becomes pending, and will be started. If the row has an outcome, that outcome is
+        queued for the code. For the row of an unfinished or cancelled step, `_resume` decides.
+        """
         if row is not None and row.is_outcome:
             self._outcomes.add(request, row)
             return
@@ -346,25 +353,37 @@ class Replay:
 
     @property
     def may_need_proof(self) -> bool:
-        """Whether `needs_proof` can still become true, because the code may differ from the run's saved rows."""
+        """Whether the code may differ from the run's saved steps, so that `needs_proof` can still become True.
+
+        If this is False, the caller need not check `needs_proof`.
+        """
         return self.is_behind or self.history.has_spares or bool(self.comparison.differences)
 
     @property
     def needs_proof(self) -> bool:
-        """Whether the owner must call `prove`, to check the changed code by trials, before it starts new requests."""
+        """Whether `prove` must be called before any new request of the code is started.
+
+        That is so if the code seems to have changed since the run's steps were saved. `prove` then checks by further
+        replays that the code still fits those steps.
+        """
         return self.comparison.doubt is not None or self.has_unproven_additions
 
     @property
     def has_unproven_additions(self) -> bool:
-        """Whether the code waits for a request that changed code has added, and that no trial has allowed yet."""
+        """Whether the code waits for a request that a deploy has inserted before saved steps, and that may not run yet.
+
+        Such a request may run only after `prove` has checked that the code still reaches the saved steps.
+        """
         if not self.is_behind or self.has_stopped:
             return False
         return any(request.name not in self.additions.proven and request in self.pending for request in self.fresh)
 
     def settle_spare(self, request: Request) -> None:
-        """Resolve the doubt about a step that has skipped a spare row: the step gets that row after all, or it runs.
+        """Give a step the spare row that it did not match at first, if `History.settle_spare` now allows that.
 
-        A spare row is left from the cleanup before a forced retry. `History.settle_spare` decides.
+        A spare row is a row from the cleanup that a failed run did before it was retried with `force`. The step did not
+        match the row because their data differ. If the step does not get the row, it stays pending and runs as a new
+        step.
         """
         row = self.history.settle_spare(request)
         if row is None or request not in self.pending:
@@ -377,10 +396,11 @@ class Replay:
             request.row = row
 
     def _try_to_arrive(self) -> None:
-        """Clear `is_behind` and release the delayed requests, if the code has caught up with the run's saved rows.
+        """Check whether changed code has caught up with the run's saved steps, and if so, let the run go on normally.
 
-        Do nothing while requests that changed code has added may still lead to further rows. If the code has missed a
-        row that it must reach, set `mismatch` instead.
+        Going on means that `is_behind` is cleared, and that the requests which were delayed meanwhile may start.
+        Nothing happens while the code waits for newly inserted requests, after which it may still reach further saved
+        steps. If the code can no longer reach a step that it must reach, `mismatch` is set.
         """
         if self.mismatch is not None:
             return

@@ -36,10 +36,11 @@ def plain_text(args: Sequence[object], named: Mapping[str, object]) -> str:
 
 
 def may_have_objects(plain: str) -> bool:
-    """Return whether a step's arguments may contain objects, which then count for the digest of the step's data.
+    """Return whether a step's arguments may contain objects other than scalars and collections of scalars.
 
-    This also returns True if a string argument contains the word "Ellipsis". Such steps have saved their digests that
-    way, so this test is a part of the stored format.
+    If so, the digest of the step's data must cover the arguments. `plain_text` writes "Ellipsis" for each such object,
+    and this function searches for that word. So a string argument that contains the word gives True as well. Do not
+    correct that: saved digests were computed this way, and would no longer match.
 
     Args:
         plain: the `plain_text` of the arguments.
@@ -48,7 +49,11 @@ def may_have_objects(plain: str) -> bool:
 
 
 def plain_part(value: Any, depth: int) -> object:
-    """Return a value as scalars and lists, with `...` in place of each object."""
+    """Reduce a step's argument to scalars and lists, for a digest that is the same in every process.
+
+    Enums become their values, and dicts and sets become sorted lists of texts. `...` replaces any other kind of object,
+    and any collection that is nested more than `depth` levels deep.
+    """
     if issubclass(type(value), Enum):
         value = value.value
     cls = type(value)

@@ -74,9 +74,10 @@ def data_digests(
 
 
 def function_digest(function: Any, actor: object) -> str | None:
-    """Return the data digest of a step with only plain arguments, from its function's name alone.
+    """Return the digest of a step's data if it depends only on the name of the step's function; otherwise None.
 
-    This is a fast path for `data_digests`. It returns None if the function may hold data, as a closure does.
+    This is a fast path for `data_digests`. Use it only if the step's arguments are scalars, or collections of scalars.
+    The result is None if the function itself may hold data, as a closure does.
     """
     if type(function) is MethodType and function.__self__ is actor:
         function = function.__func__
@@ -232,7 +233,10 @@ def _open_callable(value: Any) -> _Opened | None:
 
 
 def _unwrapped(function: Any) -> Any:
-    """Return the function inside decorators, so that a deploy may add a decorator."""
+    """Return the original function behind any decorators, by following `__wrapped__`.
+
+    A step is identified by that function, so a deploy that adds a decorator does not change the step's digest.
+    """
     for _ in range(_MAX_WRAPPERS):
         if type(function) is MethodType:
             break

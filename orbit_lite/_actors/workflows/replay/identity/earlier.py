@@ -54,7 +54,11 @@ def _text(value: object) -> str | None:
 
 
 def _parts(value: Any, opaque: Container[int]) -> list[tuple[str, str, object]]:
-    """Return the items or fields of a value, each as (".field" or "", "key:" or "", the item)."""
+    """Return the items of a collection or the fields of a record, each as a tuple (field label, item label, value).
+
+    A record's field has the labels ".name" and "". An item of a dict or a sequence has "" and "key:" or "index:". Both
+    labels are empty for an item of a set.
+    """
     cls = type(value)
     if issubclass(cls, dict):
         return [("", f"{_text(key) or plain_part(key, MAX_DEPTH)}:", item) for key, item in dict.items(value)]

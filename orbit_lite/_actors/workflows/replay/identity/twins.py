@@ -20,7 +20,12 @@ _warned: WeakSet[object] = WeakSet()
 
 
 class Twins:
-    """Detects steps that differ only in hashable objects which a replay cannot compare, and warns once per workflow."""
+    """Warns, once per workflow, of steps that a replay cannot tell apart although their arguments differ.
+
+    Such steps differ only in hashable objects whose contents the library cannot read, such as URL objects. A replay
+    matches them with their saved rows by order alone. If the objects come from a set, that order may be different in
+    the next process.
+    """
 
     def __init__(self, workflow: Method) -> None:
         self._workflow = workflow

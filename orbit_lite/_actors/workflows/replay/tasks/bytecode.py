@@ -43,8 +43,10 @@ class Block(NamedTuple):
 
     Attributes:
         start: the index of an instruction, which identifies the block within its function.
-        is_cleanup: whether a late cancellation lets the block finish.
-        was_cleanup: whether release 0.3.0 has let the block finish.
+        is_cleanup: whether the block is a `finally`, or an `except` that always re-raises. A cancellation that reaches
+            a task late waits until such a block has finished.
+        was_cleanup: whether the block was cleanup by the rules of release 0.3.0, which still apply when a cancellation
+            that it has saved is replayed.
     """
 
     start: int
@@ -140,7 +142,11 @@ class _ControlFlow:
         return self._operations[jump] == "JUMP_IF_NOT_EXC_MATCH" or self._operations[jump - 1] == "CHECK_EXC_MATCH"
 
     def _block_at(self, start: int) -> Block:
-        """Return the block that begins at `start`: a bare `except` if it drops the exception, else a `finally`."""
+        """Return the `Block` for a `finally` or a bare `except:` whose code begins at the instruction `start`.
+
+        Neither tests the exception's class. They are told apart by their first instruction: only a bare `except:` pops
+        the exception from the stack.
+        """
         is_bare_except = self._operations[start] == "POP_TOP"
         return Block(start, is_cleanup=not is_bare_except or self._ends_in_raise(start))
 

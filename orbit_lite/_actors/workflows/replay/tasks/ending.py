@@ -38,7 +38,11 @@ class Ending:
         return bool(due)
 
     def _sort_changed(self) -> dict[Task, None]:
-        """Return the changed tasks that may be cancelled now, and set aside those that are cleaning up or shielded."""
+        """Return those tasks in `changed` that may be cancelled now.
+
+        `changed` has the tasks that have begun, ended or made a request since the last check. A task that is cleaning
+        up, or is under `asyncio.shield`, is not returned. It is remembered, to be checked again later.
+        """
         due: dict[Task, None] = {}
         changed = list(self.changed)
         for task in changed:  # the list grows meanwhile

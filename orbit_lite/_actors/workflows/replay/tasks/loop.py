@@ -297,9 +297,10 @@ class WorkflowLoop(CustomLoop):
         del self._note_fork
 
     def refuse(self) -> None:
-        """Raise Suspended, because the workflow's code has requested a step or a wait while `unwind` ends its tasks.
+        """Raise Suspended into workflow code that requests a step or a wait while `unwind` is ending its tasks.
 
-        After too many such requests, return normally. The code then waits for an outcome that never comes.
+        Code that catches the exception could go on making requests for ever. So after a fixed number of calls, this
+        returns without raising. The code then waits for an outcome that never comes.
         """
         self._refusal_count += 1
         if self._refusal_count <= _MAX_THROWS:
@@ -372,7 +373,10 @@ class WorkflowLoop(CustomLoop):
         return task
 
     def _branch_for(self, coro: Coroutine[Any, Any, Any], caller: object) -> Branch:
-        """Return the branch for a new task. Raises Misuse if `asyncio.as_completed` starts a bare coroutine.
+        """Return the `Branch` for a new task: its identity, which must be the same in every replay.
+
+        Raises Misuse if `asyncio.as_completed` was given a coroutine instead of a task, because it starts coroutines in
+        an order that a replay cannot repeat.
 
         Args:
             coro: the coroutine that the task runs.

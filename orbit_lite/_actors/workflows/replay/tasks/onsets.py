@@ -23,7 +23,11 @@ class Onsets:
         self._seen.setdefault(id(error), (position, error))
 
     def note_request(self, position: int) -> None:
-        """Record that the code makes a request at a position, and the exception that it is handling then, if any."""
+        """Note that the workflow's code requests a step or a wait at this position in the run.
+
+        If the code is handling an exception, as in an `except` or `finally` block, record that the exception has
+        appeared by this position.
+        """
         error = sys.exception()
         if error is None:
             if self._cancelled != position:

@@ -112,10 +112,11 @@ class Task(asyncio.Task[Any]):
             self._deferring[self] = None
 
     def defers(self, cause: Cause) -> bool:
-        """Return whether the task must postpone a cancellation that the late outcome `cause` has triggered.
+        """Return whether the task must postpone a cancellation until it has left its current cleanup block.
 
-        The task must if it waits in a cleanup block, such as `finally`, that it has entered between the outcome's
-        arrival and the outcome's delivery to the code.
+        The cancellation is triggered by `cause`, an outcome that has reached the code some time after it arrived. The
+        task may have entered a cleanup block, such as `finally`, during that delay. A timely cancellation would not
+        have interrupted that block, so the late one must not either.
         """
         for coroutine, block in cleanup_blocks(self.get_coro()):
             is_cleanup = block.is_cleanup if cause.by_structure else block.was_cleanup
@@ -125,7 +126,11 @@ class Task(asyncio.Task[Any]):
         return False
 
     def cancel(self, msg: Any = None) -> bool:
-        """Cancel the task, or postpone the cancellation if it is late and would interrupt the task's cleanup."""
+        """Cancel the task, or postpone the cancellation until the task has left its current cleanup block.
+
+        It is postponed if its cause has reached the code late, and the task has entered the block meanwhile; see
+        `defers`.
+        """
         cause = self._timeline.cause
         if cause is not None and not self.done():
             deferred = Deferred(cause._replace(before=math.inf), msg, self.cancelling())
@@ -142,7 +147,11 @@ class Task(asyncio.Task[Any]):
         self._deferring[self] = None
 
     def _take_back(self, deferred: Deferred, awaited: asyncio.Future[Any]) -> None:
-        """Postpone a cancellation of this task if `awaited`, to which it was forwarded, has postponed it, too."""
+        """Undo and postpone this task's cancellation, if the future that the task awaited has postponed it.
+
+        asyncio forwards a task's cancellation to the future that the task awaits. This method is called when that
+        future, `awaited`, is done.
+        """
         if self.cancelling() > deferred.level and _has_deferred(awaited):
             super().uncancel()
             self._defer(deferred)
@@ -163,7 +172,10 @@ class Task(asyncio.Task[Any]):
         return is_helping or self.was_ended or self.cancelling() > self.survived
 
     def is_helped_by(self, descendant: Task) -> bool:
-        """Return whether a descendant task was started for the cleanup that postpones this task's cancellation."""
+        """Return whether `descendant` is a part of the cleanup for which this task has postponed its cancellation.
+
+        That is assumed if `descendant` was created after the cause of the cancellation arrived.
+        """
         if not self.deferred or self.done():
             return False
         return descendant.born > self.deferred[0].cause.came
