@@ -167,7 +167,7 @@ class Progress:
     def commit(self, request: Request, outcome: StepRow, changes: ChangeSet) -> Awaitable[None] | None:
         """Commit a step's transaction, but first give the step's result to the workflow's code, if that is safe.
 
-        The code runs until it waits again. The rows of its new requests are added to the same commit, which saves a
+        The code runs until it waits again. The rows of its new requests are added to the same commit. That avoids a
         second commit.
 
         Returns:
