@@ -34,7 +34,10 @@ class Extensions:
         self.content_type = f"{CONTENT_TYPE}+{subtype}".removesuffix("+proto")
 
     def coded(self, method: Method) -> Method:
-        """Return a copy of the method whose messages the user's codec converts. Without a codec, return `method`."""
+        """Return a copy of `method` that encodes and decodes its messages with the user's codec.
+
+        If the user has passed no codec, return `method` itself.
+        """
         if (codec := self._codec) is None:
             return method
         request: Any = Coded(codec.encode, codec.decode, (method.request_type,))

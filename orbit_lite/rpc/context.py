@@ -229,13 +229,15 @@ def call_scope(call: CallContext) -> Iterator[None]:
 
 @contextmanager
 def deadline_scope(deadline: Deadline | None, *, inherit: bool = True) -> Iterator[Deadline | None]:
-    """Limit every call within the block to `deadline`, or to the enclosing scope's deadline if that is earlier.
+    """Apply a deadline to every call that is made within the `with` block.
 
-    Yields the deadline in force.
+    If the surrounding code already has an earlier deadline, the earlier deadline applies. The `as` target is the
+    deadline that applies.
 
     Args:
-        inherit: False ignores the enclosing scope's deadline. A server needs this: its handlers run in a copy of the
-            context in which the server was started, and must not get that context's deadline.
+        inherit: pass False to ignore the deadline of the surrounding code. A server does that for its handlers.
+            They inherit the context variables of the code that started the server, but must not end at that code's
+            deadline.
     """
     around = _scope.get()
     effective = Deadline.min(deadline, current_deadline()) if inherit else deadline

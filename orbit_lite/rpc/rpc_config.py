@@ -50,9 +50,10 @@ POLICIES = {
 
 
 class DefaultInterval(float):
-    """The type of the default `keep_alive_interval`, which tells the default apart from a value that the user has set.
+    """A float that is the default of `keep_alive_interval`. Its type shows that the user has not set the value.
 
-    With the default, the client cannot assume that the server permits PINGs at this rate.
+    A user who sets an interval is trusted to know that the server permits PINGs at that rate. With the default,
+    the client cannot assume that, so it sends fewer PINGs.
     """
 
     __slots__ = ()
@@ -114,9 +115,10 @@ class TransportConfig(Config):
 
 
 def toward_nodes(config: TransportConfig) -> TransportConfig:
-    """Return `config` adapted for calls to orbit-lite nodes: keep-alive PINGs are sent at every interval.
+    """Return `config` adapted for calls to orbit-lite nodes, so that keep-alive PINGs are sent at the full rate.
 
-    With the default interval, a client otherwise rations its PINGs, since other servers may forbid that rate.
+    If the user has not set `keep_alive_interval`, a client normally sends fewer PINGs than the default interval
+    says, because other gRPC servers may forbid that rate. The result has the interval set explicitly.
     """
     if isinstance(config.keep_alive_interval, DefaultInterval):
         return replace(config, keep_alive_interval=float(config.keep_alive_interval))
@@ -165,7 +167,7 @@ class RetryConfig(Config):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BreakerConfig(Config):
-    """When a pool holds back calls to an endpoint that fails or is overloaded."""
+    """Settings of a pool's circuit breakers and concurrency limits, which protect failing or overloaded endpoints."""
 
     failures: int | None = whole(5, 1, 1_000_000, none="off")
     """How many failures in a row open an endpoint's circuit breaker; None = it never opens. Calls that ran at the same

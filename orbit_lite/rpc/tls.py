@@ -153,9 +153,10 @@ def client_context(cafile: str | None = None) -> ssl.SSLContext:
 
 
 def default_trust(cafile: str | None = None) -> Hashable:
-    """Return a cache key for the TLS context of `client_context`, since parsing a system's CAs takes some 30 ms.
+    """Return a key under which the result of `client_context(cafile)` can be cached.
 
-    The key changes with the environment variables that name the CAs, and with the time or size of the CA file.
+    Caching is worthwhile because parsing the system's CA certificates takes about 30 ms. The key changes if the CA
+    file is modified, or if the environment variables that locate the CAs change.
     """
     paths = ssl.get_default_verify_paths()
     version = None

@@ -35,11 +35,12 @@ _SERVER_ERRORS = frozenset(
 
 
 class CallTracing(Tracing):
-    """Makes the spans of a server, or those of a channel or pool.
+    """Creates tracing spans for the calls of one server, channel or pool.
 
     Args:
-        decided_by: the name of a metadata entry. A caller that sends this entry decides itself which calls are traced,
-            so the server starts no trace for its untraced calls.
+        decided_by: the name of a metadata entry. Normally a server may start a new trace for a call that arrives
+            without a trace context. It does not if the call has this entry, which shows that the client has already
+            decided not to trace the call.
     """
 
     __slots__ = ("_decided_by",)

@@ -23,16 +23,20 @@ _FORMAT: Final = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Origin:
-    """The ids of a restored cluster, and the last known certificate authorities (CAs) of the cluster it continues.
+    """What a cluster that was restored from a backup knows about the original cluster.
+
+    That is the original's ids, and the certificate authorities (CAs) that it last trusted. A restore saves this
+    record in the data directory, where the node reads it at its first start.
 
     Attributes:
+        cluster_id: the id of the restored cluster.
         founding: the id of this restore.
-        former_ids: the ids of the clusters that the restored cluster continues.
+        former_ids: the ids of the earlier clusters from which the restored cluster descends.
         realm: the cluster's name in its certificates.
         roots: the certificates of the trusted CAs, oldest first.
         expires: when the last of these CAs expires.
         withdrawn: the digests of CAs that are no longer trusted.
-        is_settled: whether the log has recorded the CAs and the certificate with which the node began.
+        is_settled: whether the restored node has finished writing its CAs and its own certificate to the Raft log.
     """
 
     cluster_id: str
@@ -59,5 +63,5 @@ class Origin:
             raise ConfigurationError(f"{path} is damaged: restore the backup again") from error
 
     def write(self, folder: Path) -> None:
-        """Write the file atomically. Raises IoError."""
+        """Save this record atomically as `restored.json` in the data directory `folder`. Raises IoError."""
         write_private(folder / ORIGIN_FILE, json.dumps({"format": _FORMAT, **asdict(self)}, indent=2) + "\n")

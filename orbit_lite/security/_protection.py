@@ -36,7 +36,10 @@ def _refuse_all_but_probes(call: ServerCall[Any, Any]) -> None:
 
 
 class CertificateSource(Protocol):
-    """Provides a node's certificate files and revocations: `Certificates`, or a shard's view of that object."""
+    """The interface through which `Protection` gets a node's certificate files, and learns of revoked certificates.
+
+    `Certificates` implements it. A node's other shards use a view of that object.
+    """
 
     node_id: NodeId
     record: SecurityRecord
@@ -182,9 +185,9 @@ class Protection:
         self._certificates.record.listen(self._end_revoked)
 
     def serve_probes(self, services: Iterable[Servable]) -> Server | None:
-        """Return a server that answers only health checks, for callers without TLS such as Kubernetes' probes.
+        """Return a second server for callers that cannot use TLS, such as Kubernetes' probes.
 
-        Return None if the node has no TLS.
+        That server answers only health checks. Return None if the node does not use TLS, and so needs no such server.
         """
         if self.credentials is None:
             return None
@@ -204,7 +207,10 @@ class Protection:
             self._pool.drop(is_refused)
 
     def _end_expired(self, now: float) -> None:
-        """Close each connection whose peer's certificate has expired, unless the peer has a new, valid certificate."""
+        """Close the connections whose peers presented a certificate that has expired since.
+
+        A connection stays open if the cluster's record shows that its peer has renewed the certificate.
+        """
         record = self._certificates.record
 
         def has_expired(peer: Peer) -> bool:

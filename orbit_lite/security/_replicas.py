@@ -26,15 +26,19 @@ _CLIENT_NAME: Final = re.compile(r"(?!(?i:authority|node|operator)$)\w[\w.@-]{0,
 
 
 def create_files(folder: Path, cluster_id: str | None, clients: Sequence[str], now: int) -> dict[Path, ClusterFile]:
-    """Write the cluster files into a folder, and return them. Existing files are renewed by the folder's CA.
+    """Write credential files for the nodes, the operator and the clients into `folder`. Return them by path.
+
+    The certificates are signed by the certificate authority (CA) in the folder, which is created if it is missing.
+    Credential files that are already in the folder get new certificates.
 
     Args:
-        cluster_id: the cluster's id. None takes the id in the folder's files, or else the default.
-        clients: names of clients to add.
+        cluster_id: the cluster's id. None takes the id from the folder's files, or "default" if there are none.
+        clients: the names of the clients for which files are added.
         now: seconds since 1970.
 
     Raises:
-        ConfigurationError: nothing was written.
+        ConfigurationError: for example, a name is invalid, or the folder belongs to another cluster. Nothing was
+            written.
         IoError: a file cannot be read or written.
     """
     authority = Authority.read(folder / _AUTHORITY)

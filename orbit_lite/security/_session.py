@@ -18,7 +18,10 @@ class SessionLog:
         self._numbers = count(1)
 
     async def propose(self, machine: str, data: bytes, *, timeout: float) -> bytes:
-        """Propose an entry under the session's next number, and return the state machine's answer."""
+        """Propose an entry to the Raft log, and return the answer of the state machine named `machine`.
+
+        The entry gets this client session's next sequence number, so that it is applied only once if it is resent.
+        """
         # No applied entry has the new number, so the session may begin again here if it was forgotten while idle.
         seq, since = next(self._numbers), self._consensus.applied_index
         return await self._consensus.propose(machine, data, client=self._name, seq=seq, since=since, timeout=timeout)

@@ -39,7 +39,9 @@ class Authority:
     Attributes:
         pair: the CA's key and certificate.
         expires: when the CA expires, in seconds since 1970.
-        cross: the cross-signed certificates that lead to its last three predecessors, newest first, as PEM.
+        cross: a chain of up to three PEM certificates, by which peers that trust only an older CA can verify this
+            CA. The first is this CA's certificate as signed by its predecessor. The next is the predecessor's as
+            signed by the CA before it, and so on.
     """
 
     pair: Pair
@@ -83,16 +85,17 @@ class Authority:
     ) -> ClusterFile:
         """Generate a key and a certificate for an identity, and return them as a cluster file.
 
-        Blocks. Raises the errors of `sign`, ParseError for an invalid host, and ConfigurationError if the CA has
-        expired.
+        This method blocks. It raises the errors of `sign`, ParseError for an invalid host, and ConfigurationError
+        if the CA has expired.
 
         Args:
             life: the certificate's lifetime in seconds. The certificate never outlasts the CA.
-            hosts: a node's names and addresses, for clients that verify these instead of its identity.
+            hosts: a node's host names and IP addresses, for clients that verify the host instead of the identity.
             endpoints: the URLs of the cluster's nodes.
-            roots: all trusted CAs, if there are several.
-            cluster_id: the id of a restored cluster.
-            founding: the id of the restore. Nodes accept only nodes whose certificates name the same restore.
+            roots: the certificates of all CAs that the cluster trusts. By default that is only this CA.
+            cluster_id: the cluster's current id, if a restore from a backup has changed it.
+            founding: if the cluster was restored from a backup, the id of that restore. It is written into a node's
+                certificate, and nodes accept each other only if their certificates have the same such id.
         """
         founding = founding if Role.NODE in identity.roles else ""
         check_hosts(hosts)

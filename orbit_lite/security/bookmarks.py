@@ -42,7 +42,11 @@ def bookmarks() -> Iterator[tuple[Path, str]]:
 
 
 def local_node(default: str) -> str:
-    """Return `default` if a server listens there, or else the URL of the running node that started last, if any."""
+    """Return the URL of a node that is running on this machine.
+
+    Prefer `default` if a server listens there. Otherwise take the running node that has started last, among those
+    that have left a bookmark. If no node is running, return `default`.
+    """
     urls = [url for _, url in bookmarks() if url]
     return next(filter(listens, (default, *urls)), default) if urls else default
 

@@ -58,10 +58,12 @@ class ClusterFile:
         expires: when the certificate expires, in seconds since 1970.
         endpoints: the URLs of nodes.
         key: the private key, as PEM.
-        chain: the certificate, and its chain to an older CA.
+        chain: the certificate, followed by any cross-signed certificates that link its CA to older CAs.
         roots: the certificates of the trusted CAs.
-        renamed: the cluster's id, if a restore has changed it. Identities keep the first id.
-        founding: the id of the restore that a node's certificate names, or "".
+        renamed: the cluster's new id, if a restore from a backup has changed it, or else "". The identities in
+            certificates still contain the original id.
+        founding: in a node's file, the id of the restore that created the cluster, as written in the node's
+            certificate. It is "" if the cluster was never restored, and in a client's file.
     """
 
     identity: Identity
@@ -187,10 +189,11 @@ def _is_exposed(about: os.stat_result) -> bool:
 
 
 def write_private(path: Path, text: str, *, follows: bool = False) -> None:
-    """Atomically replace a file that holds a key. Raises IoError.
+    """Atomically write a file that holds a private key, readable only by its owner. Raises IoError.
 
     Args:
-        follows: whether to follow a symbolic link; see `replacing`. Use it for a path that an operator has just named.
+        follows: what to do if `path` is a symbolic link. True replaces the link's target, and False replaces the
+            link itself. Pass True for a path that a user has given explicitly.
     """
     with as_io_error(path):
         make_directory(path.absolute().parent)

@@ -49,12 +49,13 @@ def credentials_of(path: Path) -> tuple[ClusterFile | None, ClusterCredentials]:
 
 
 def remember(path: Path, url: str = "") -> None:
-    """Save a bookmark to a cluster file, so that the command line finds the file.
+    """Record the path of a cluster file in the user's folder of bookmarks, where the command line looks for it.
 
-    A failure is only logged. The command line then needs --cluster-file.
+    If that fails, the error is only logged, and the user has to pass `--cluster-file` to commands.
 
     Args:
-        url: the URL of the node that the file belongs to. The file may not name this URL yet.
+        url: the URL of the node that owns the file. It is recorded too, because the file itself might not list
+            this URL yet.
     """
     text = str(path.absolute())
     try:
@@ -77,10 +78,13 @@ def known() -> Iterator[tuple[Path, ClusterFile]]:
 
 
 def find(url: str) -> Path | None:
-    """Return the cluster file for a node, or None if this machine has none for it.
+    """Return the path of a cluster file with credentials for the node at `url`, or None if this machine has none.
 
-    Prefer a valid file, then an operator's, then the node's own, then the newest. Return None if a local node without
-    TLS has taken over the address.
+    If several files list that URL, these criteria decide, in this order: the certificate has not expired, it has
+    the operator role, the file is that node's own, the file is the newest.
+
+    Also return None if `url` is on this machine, and the server there does not speak TLS. The files then belong to
+    an earlier node that had the same address.
     """
     wanted = _place(url)
     found = [(path, file) for path, file in known() if wanted in map(_place, file.endpoints)]
@@ -108,7 +112,10 @@ def nearby(url: str) -> tuple[Path | None, tuple[str, ...]]:
 
 
 def _answers_in_plain_text(url: str) -> bool:
-    """Return whether a local server answers a TLS hello without TLS. False if the server is slow or hangs up."""
+    """Begin a TLS handshake with a local server, and return whether the server's answer is something other than TLS.
+
+    Return False if the server does not answer in time, or closes the connection.
+    """
     endpoint, hello = Endpoint.parse(url), ssl.MemoryBIO()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -123,7 +130,10 @@ def _answers_in_plain_text(url: str) -> bool:
 
 
 def _place(url: str) -> tuple[str | None, int | None]:
-    """Return the host and port of a URL, for comparing addresses. All loopback addresses give the same host."""
+    """Return the host and port of a URL, for comparing addresses.
+
+    Every loopback address, such as 127.0.0.1 or ::1, is replaced by the same placeholder, so that they compare equal.
+    """
     endpoint = Endpoint.parse(url)
     address = ip_of(endpoint.host or "")
     return _HERE if address is not None and address.is_loopback else endpoint.host, endpoint.port

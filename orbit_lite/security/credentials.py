@@ -82,18 +82,19 @@ class _Loaded:
 
 
 class ClusterCredentials:
-    """Certificates for mutual TLS, for servers and clients, which may change while the program runs.
+    """Credentials for mutual TLS, for a server or a client. Their files may be replaced while the program runs.
 
     The files need not exist before the first connection.
 
     Args:
         cluster: the cluster's name. None takes the name in our own certificate, if it has one.
-        identities: for certificates without an identity, by one of their alternative names.
+        identities: assigns identities to peers whose certificates contain none, such as certificates from your own
+            CA. Each key is a subject alternative name of such a certificate.
         is_revoked: returns whether the certificate with a serial number is revoked.
-        require_client_certificate: a server refuses a client unless its certificate comes from `files.roots`, is not
-            revoked, and names no other cluster. With False it also serves a client that has no certificate, or whose
-            certificate is revoked or names another cluster. Such a client has no identity. A certificate that has
-            expired or is not from `files.roots` still fails the handshake.
+        require_client_certificate: if True, a server refuses a client unless its certificate is signed by a CA in
+            `files.roots`, is not revoked, and names no other cluster. If False, the server also serves a client
+            that has no certificate, or whose certificate is revoked or names another cluster. Such a client has no
+            identity. In both cases the handshake fails for a certificate that has expired or is from another CA.
     """
 
     is_required = True
@@ -156,10 +157,10 @@ class ClusterCredentials:
         return frozenset(about["subject"] for about in self._now().client.get_ca_certs())
 
     def problem(self, now: float) -> str:
-        """Return a warning if the certificate expires soon, else "".
+        """Return a warning if the certificate has expired or will expire soon, or else "".
 
-        A certificate is renewed at the latest when a fifth of its lifetime is left. A warning means that the renewal
-        did not happen.
+        A certificate should have been renewed by the time that a fifth of its lifetime is left. The warning never
+        comes before that time, so it means that the renewal is overdue.
 
         Args:
             now: seconds since 1970.
@@ -197,7 +198,7 @@ class ClusterCredentials:
 
     @property
     def _is_of_cluster(self) -> bool:
-        """Whether servers are verified by their identities instead of their host names."""
+        """Whether a client verifies a server by the orbit-lite identity in its certificate, not by its host name."""
         return not self._now().client.check_hostname
 
     def _identity_of(self, certificate: Mapping[str, Any] | None) -> Identity | None:
@@ -227,7 +228,12 @@ class ClusterCredentials:
         return identity
 
     def _listed(self, certificate: Mapping[str, Any]) -> Identity | None:
-        """Return the identity that `identities` lists for a certificate from another CA, or else a client identity."""
+        """Return an identity for a peer whose certificate contains none, because the user's own CA has issued it.
+
+        If one of the certificate's alternative names is a key of `identities`, return that entry. Otherwise return
+        an identity with the client role, named after the first alternative name or the common name. Return None if
+        there is no such name, or if this cluster's certificates carry identities themselves.
+        """
         if self._is_of_cluster or self._cluster is None:
             return None
         names = [name for _, name in certificate.get("subjectAltName", ())]
@@ -258,9 +264,9 @@ class ClusterCredentials:
         return ConfigurationError(f"the certificate in {self.files.certificate or self.files.roots}: {reason}")
 
     def refresh(self) -> bool:
-        """Load the files if they have changed. If that fails, keep the old certificate and log the reason once.
+        """Reload the credential files if they have changed, and return whether they were reloaded.
 
-        Return whether another certificate is in use.
+        If the new files cannot be used, the old certificate stays in use, and the reason is logged once.
         """
         before = self._loaded
         try:
@@ -303,7 +309,11 @@ def expiry(certificate: Mapping[str, Any]) -> float:
 
 
 def _founding_in(certificate: Mapping[str, Any]) -> str:
-    """Return the id of the restore that a node's certificate names, or "" if it names none."""
+    """Return the restore id in a node's certificate, or "" if it has none.
+
+    After a cluster was restored from a backup, its nodes' certificates have the id of that restore in their common
+    name.
+    """
     names = (value for part in certificate.get("subject", ()) for key, value in part if key == "commonName")
     return next((name.removeprefix(_RESTORED) for name in names if name.startswith(_RESTORED)), "")
 
@@ -358,14 +368,17 @@ def _context(files: CredentialFiles, protocol: int) -> ssl.SSLContext:
 
 
 def _no_password() -> str:
-    """Refuse to prompt for a password."""
+    """Raise ConfigurationError. This is OpenSSL's password callback, so that an encrypted key causes no prompt."""
     raise ConfigurationError("the key has a password: decrypt it first")
 
 
 def _try_both_sides(files: CredentialFiles, server: ssl.SSLContext) -> tuple[dict[str, Any], str]:
-    """Test the certificate in a handshake as a client's, and if that fails, as a server's.
+    """Test our certificate in a TLS handshake: first as a client's certificate and, if that fails, as a server's.
 
-    Return the certificate, and the reason why a client cannot present it, or "". Raises SSLError if both tests fail.
+    Raises SSLError if both tests fail.
+
+    Returns:
+        The parsed certificate, and the reason why the first test failed. The reason is "" if that test succeeded.
     """
     try:
         return _try_as_client(files, server), ""

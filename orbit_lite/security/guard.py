@@ -123,11 +123,12 @@ class Guard:
     def check_actor(self, actor: str, method: str) -> str | None:
         """Raise AuthenticationError unless the current caller may call this method of this actor type.
 
-        A node always may: it has applied the rules to its clients, and an actor decides for itself what it calls. See
-        `AllowCall`.
+        Calls from other nodes are always allowed. Such a call either comes from a client, which the other node has
+        already checked, or from an actor, and actors may call anything. This method implements `AllowCall`.
 
         Returns:
-            The caller's name, if the caller may reach only the workflow runs that it has launched. Otherwise None.
+            The caller's name, if the call concerns a workflow run, and the rules restrict the caller to the runs
+            that it has launched itself. Otherwise None.
         """
         workflow = method.partition("$")[0] or method  # a call about a run counts as a call of its workflow
         if (caller := self._check_rules(actor, workflow)) is None or workflow == method:
@@ -135,7 +136,14 @@ class Guard:
         return None if self._rules._allow_all_runs(actor, workflow, caller) else caller.name
 
     def _check_rules(self, actor: str, method: str | None = None) -> Identity | None:
-        """Apply the rules to a call of `method`, or to a query if it is None. Return the caller; None for a node."""
+        """Raise AuthenticationError unless the access rules let the current caller call `method` of the type `actor`.
+
+        If `method` is None, check instead that the caller may query the actors of that type.
+
+        Returns:
+            The caller's identity. None if the rules do not apply, because a node is calling, or no call is being
+            served.
+        """
         if (call := _call_of_client()) is None:
             return None
         if isinstance(caller := call.identity, Identity) and (
@@ -176,9 +184,11 @@ class Guard:
         return identity
 
     def check_sender(self, sender: NodeId, message: TransactionMessage, partners: Container[NodeId]) -> None:
-        """Raise AuthenticationError unless a node or partner sends this message of two-phase commit in its own name.
+        """Raise AuthenticationError unless the current caller may send this message of a two-phase commit.
 
-        The rules for actors apply to a partner's operations.
+        The caller's authenticated name must be `sender`. The caller must be a node of this cluster, or one of the
+        `partners`: the nodes of other clusters that may take part in transactions. Each operation that a partner
+        asks to prepare must also be allowed by the access rules for actors.
         """
         call = current_call()
         identity = None if call is None else call.peer.identity or call.identity

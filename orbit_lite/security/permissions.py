@@ -147,7 +147,10 @@ class Rules:
         return rules is None or any(not rule.own_runs and rule.covers(method, caller) for rule in rules)
 
     def _rights(self, caller: Identity) -> str:
-        """Return a key that is equal for callers with the same permissions; "" if the caller may call everything."""
+        """Return a string that summarizes a caller's permissions, so that two callers can be compared.
+
+        Callers with the same permissions get the same string. It is "" for a caller that may call every method.
+        """
         denied = [
             (actor, method, self.allow(actor, method, caller))
             for actor, rules in self._by_actor.items()

@@ -143,9 +143,11 @@ class Revoke:
 
 @dataclass(frozen=True, slots=True)
 class _Refound:
-    """A log entry that follows a restore. It cancels all invitations, and revokes the certificates of all nodes.
+    """A log entry that is written after a cluster was restored from a backup.
 
-    Certificates that were issued after the backup may be missing from the log.
+    It cancels all invitations, and revokes the certificates of all nodes. From then on, the record also keeps the
+    names of revoked clients. It needs them because certificates that were issued after the backup are missing from
+    the log, and so can be revoked only by name.
     """
 
 
@@ -165,7 +167,10 @@ class _Bar:
 
 @dataclass(frozen=True, slots=True)
 class _BarName:
-    """A log entry that revokes a client's certificates by its name, if they are missing from a restored log."""
+    """A log entry that revokes those certificates of the client `name` that the log does not know.
+
+    After a restore, the log lacks the certificates that were issued after the backup.
+    """
 
     name: str
 
@@ -251,16 +256,17 @@ class SecurityRecord:
         return known is not None and known.is_revoked
 
     def _is_barred(self, serial: str, identity: Identity) -> bool:
-        """Return whether a client's certificate is revoked by the client's name alone.
+        """Return whether a client's certificate that the log does not know is revoked.
 
-        That applies only to certificates that are missing from the log, because it was restored from an earlier backup.
+        After a restore, the log lacks the certificates that were issued after the backup, so it cannot revoke them
+        by serial number. Such a certificate counts as revoked if its client's name was revoked.
         """
         is_named = self._barred is not None and identity.name in self._barred and Role.NODE not in identity.roles
         return is_named and serial.lower().lstrip("0") not in self._issued
 
     @property
     def _realm(self) -> str:
-        """The cluster's name in the latest certificate of a node; "" if there is none."""
+        """The cluster's name, as written in the most recently issued node certificate; "" if there is none."""
         identities = (Identity.parse(issued.uri) for issued in reversed(self._issued.values()))
         return next((identity.cluster for identity in identities if Role.NODE in identity.roles), "")
 
@@ -274,7 +280,9 @@ class SecurityRecord:
         return any(one.authority in self._authorities and Identity.parse(one.uri).name == name for one in valid)
 
     def late_nodes(self, now: float) -> list[str]:
-        """Return the names of the nodes that have valid certificates, but none from the newest CA.
+        """Return the names of the nodes that have not renewed their certificates since the CA was last replaced.
+
+        Such a node has a valid certificate, but only from an older CA.
 
         Args:
             now: seconds since 1970.

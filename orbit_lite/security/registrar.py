@@ -54,17 +54,20 @@ _STEP: Final = 10.0
 
 
 class Registrar:
-    """Issues and revokes certificates and invitations on one node. Call `open` before using it.
+    """Issues and revokes the cluster's certificates, and the invitations with which new machines join.
+
+    Each node has one registrar. Call `open` before using it.
 
     Args:
         authority_file: the file with the key and certificate of the cluster's CA.
-        cluster_file: this node's cluster file.
+        cluster_file: the file with this node's own key and certificate.
         life: the lifetime of new certificates, in seconds.
         endpoints: returns the URLs of the nodes.
-        is_member: returns whether a node is a member now. Another machine cannot take a member's name.
+        is_member: returns whether a node id belongs to a current member. A machine that asks to join under such an
+            id is refused.
 
     Attributes:
-        authority: the cluster's CA, if this node has it.
+        authority: the cluster's CA with its private key, or None if this node has no copy.
     """
 
     def __init__(
@@ -134,9 +137,10 @@ class Registrar:
             await self._propose(Issue(file.identity.uri, f"{file.serial:x}", file.expires, "", _now()))
 
     async def _settle(self, authority: Authority, origin: Origin) -> None:
-        """After a restore, make the log trust exactly the CAs in this node's cluster file.
+        """After a restore from a backup, write log entries until the cluster trusts exactly the CAs of this node.
 
-        A later call completes an interrupted call.
+        Those are the CAs in the node's cluster file. The node's own certificate is recorded, too. If this method is
+        interrupted, calling it again finishes the work.
         """
         await self._log.read(_STEP)
         file, record = await asyncio.to_thread(ClusterFile.read, self._cluster_file), self._record
@@ -297,7 +301,11 @@ class Registrar:
         return new.digest
 
     async def replace_old_authority(self, now: float) -> None:
-        """Rotate the CA if it expires within two certificate lifetimes, so that everybody renews in time."""
+        """Replace the cluster's CA with a new CA if it expires soon.
+
+        "Soon" means within twice the lifetime of a certificate. That leaves all nodes and clients enough time to
+        get a certificate from the new CA at their regular renewal.
+        """
         newest = self._record.authorities.get(self._record.newest)
         if newest is not None and newest.expires - now < 2 * self._lifetime and self.can_sign:
             _log.warning("the cluster's certificate authority is replaced, because it expires soon")
@@ -312,7 +320,10 @@ class Registrar:
 
     @property
     def lacks(self) -> str:
-        """The digest of the current signing CA, if this node does not have it; else ""."""
+        """The digest of the CA that now signs the cluster's certificates, if this node lacks that CA's private key.
+
+        It is "" if the node has the key.
+        """
         newest = self._record.newest
         return "" if self.authority is not None and self.authority.digest == newest else newest
 

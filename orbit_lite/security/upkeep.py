@@ -92,7 +92,7 @@ class Upkeep:
         record.listen(self._news.set)
 
     def start(self) -> None:
-        """Start renewing. Call this once consensus runs."""
+        """Start the background task that renews the node's certificate. Raft must already be running."""
         self._tasks.spawn(self._run(), "certificates")
 
     async def close(self) -> None:

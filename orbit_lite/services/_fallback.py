@@ -42,11 +42,13 @@ _FINAL = (AddressableNotFound, CommitRefused, MachineMissing, OverloadedError, T
 
 
 class FallbackService(lite.FallbackBase):
-    """Answers the requests of members without a usable log, from this node's directory and records.
+    """Serves other members whose own copy of the Raft log has failed or is incomplete.
+
+    Such a member sends its lookups, reads and writes here, and this node handles them with its own state.
 
     Args:
         machine: the name of the state machine that holds the actors' records.
-        is_behind: returns whether this node is behind the log itself, and so cannot answer.
+        is_behind: returns whether this node's own state is incomplete, too. It then refuses the requests.
     """
 
     def __init__(
@@ -129,7 +131,13 @@ class HealthyMembers:
         return answer.reply, answer.index
 
     async def check_id(self, transaction: str, first: int | None) -> Outcome | int:
-        """Have a healthy member check whether a transaction's id has committed before, as `Records.begin` does."""
+        """Ask a healthy member whether a transaction with this id has already committed, and if so return its outcome.
+
+        Otherwise return the log index at which the new attempt begins. This is the remote form of `Records.begin`.
+
+        Args:
+            first: for a retry, the index that the first attempt got.
+        """
         request = lite.CheckIdRequest(transaction, first)
         answer = await self._ask(lambda stub: stub.check_id(request, timeout=_EACH), Executed.NO)
         return OutcomeConverter.from_proto(answer) if answer.begun is None else answer.begun
@@ -137,7 +145,8 @@ class HealthyMembers:
     async def read(self, questions: Sequence[Question]) -> list[Page]:
         """Read saved records through a healthy member, as `Records.read` does.
 
-        The read is always up to date, because this node's last commit may have gone through a different member.
+        The member never answers from a stale copy. That matters because this node may have sent its last write
+        through a different member, and the read must see that write.
         """
         request = lite.StoreQuestions(list(map(question_to_proto, questions)))
         answer = await self._ask(lambda stub: stub.read(request, timeout=_EACH), Executed.NO)
@@ -147,8 +156,9 @@ class HealthyMembers:
         """Send a request to one member after another, and return the first answer.
 
         Args:
-            ask: makes the request with a member's stub.
-            executed: whether the request may have taken effect if it fails. Raised errors carry this value.
+            ask: sends the request through the given member's stub.
+            executed: the value for the attribute `executed` of the error that is raised if the request fails. It
+                tells the caller whether the request may have taken effect nevertheless.
         """
         loop, urls = asyncio.get_running_loop(), self._urls()
         deadline, refused = loop.time() + _ALL, set[str]()

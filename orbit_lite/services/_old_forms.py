@@ -17,7 +17,10 @@ from orbit_lite.services import InvocationStream
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamConfig(Config):
-    """The limits of an InvocationStream. Its channel decides when to dial again, so streams ignore `backoff_…`."""
+    """The limits of an `InvocationStream`.
+
+    The stream ignores the settings `backoff_…`, because its channel decides when to reconnect.
+    """
 
     request_timeout: float = seconds(30.0, 0.001)
     max_in_flight: int = whole(1024, 1, 1_000_000)

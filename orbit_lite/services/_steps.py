@@ -34,7 +34,10 @@ _NO_LIMIT: Final = 1e6
 
 
 class StepsService(lite.StepsBase):
-    """Reports on the workflow steps that this process has started, even after the node has lost its lease."""
+    """Tells other nodes the state of the workflow steps that this process has started.
+
+    It keeps answering after this node has lost its lease in the cluster, since those steps may still be running.
+    """
 
     def __init__(self, workflows: LazyWorkflows, membership: MembershipTokens) -> None:
         self._workflows = workflows
@@ -58,11 +61,12 @@ class StepsService(lite.StepsBase):
 
 
 class RunnerPeers:
-    """Asks other nodes about the workflow steps that they still run. Implements `OtherRunners` for one shard.
+    """Asks other nodes whether they are still running a workflow step. Implements `OtherRunners` for one shard.
 
     Args:
         members: returns the running members.
-        has_founding: whether the membership token is the founding id of a Raft group.
+        has_founding: whether the cluster uses Raft, so that all members share one membership token: the random id
+            that the Raft group got when it was founded. That id then becomes part of `own_address`.
         max_streams: how many concurrent calls a node accepts on one connection.
     """
 

@@ -116,9 +116,10 @@ class SubscriptionsService(lite.SubscriptionsBase):
 
 
 def for_subscriber(error: OrbitError) -> None:
-    """Prepare an error for sending to a subscriber, who then gets its class and whether to retry.
+    """Modify an error in place, so that a subscriber receives its class and whether it is retryable.
 
-    This removes the peer and metadata of an error that came from another node.
+    If the error came from another node, this removes that node's address and trailing metadata. A DrainingError
+    becomes retryable.
     """
     error.peer, error.metadata = None, ()
     error.retryable |= isinstance(error, DrainingError)

@@ -43,7 +43,11 @@ async def _look_up(host: str | None, port: int | None) -> Sequence[tuple[Any, ..
 
 
 class _Lookup:
-    """A DNS lookup whose result no caller has taken yet. Its timer keeps it alive in the weak dict `_lookups`."""
+    """A DNS lookup that is running, or has a result that no caller has fetched yet.
+
+    The dict `_lookups` refers to it only weakly. The lookup's own timer holds a strong reference, which keeps it
+    from being garbage collected for `KEPT_TIME` seconds.
+    """
 
     def __init__(self, key: object, host: str | None, port: int | None) -> None:
         loop = asyncio.get_running_loop()

@@ -38,7 +38,7 @@ _LAST_RESORT = 1e-9
 
 
 class Admission:
-    """The breaker and the concurrency limit of the endpoint at `url`."""
+    """Decides whether a call to the endpoint at `url` may begin, by a circuit breaker and a concurrency limit."""
 
     def __init__(self, url: str, config: BreakerConfig) -> None:
         self.config = config
@@ -115,9 +115,10 @@ class Admission:
             self._advance()
 
     def _advance(self, is_timer: bool = False) -> None:
-        """Admit queued calls while the concurrency limit has room.
+        """Let queued calls begin, oldest first, until the concurrency limit is reached.
 
-        If calls remain queued, a timer repeats this at the time when the limit will double.
+        A limit that stays exhausted doubles after a while. So if calls remain queued, this sets a timer to try
+        again at that time.
         """
         now = monotonic()
         while self.line and self.limit.has_room(now):

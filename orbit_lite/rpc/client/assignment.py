@@ -79,7 +79,11 @@ class Waiter:
 
 @dataclass(frozen=True, slots=True)
 class Postponed:
-    """The answer to a call that cannot wait for a connection, because the next dial begins only in `delay` seconds."""
+    """The result of `Assignment.ask` if no connection is usable, and the next dial is too late for the call.
+
+    Attributes:
+        delay: the seconds until the next dial begins.
+    """
 
     delay: float
 
@@ -109,15 +113,16 @@ class Assignment:
     def ask(
         self, now: float, *, avoid: Slot | None = None, patience: float = float("inf")
     ) -> Slot | Waiter | Postponed:
-        """Find a connection for a new call.
+        """Find a connection for a new call, or queue the call until a connection is free.
 
         Args:
             avoid: the connection on which the call has failed before. It is used only if there is no other.
-            patience: the seconds that the caller may wait before a dial begins.
+            patience: how many seconds the call is willing to wait for the next dial to begin.
 
         Returns:
-            A `Slot`, which the caller gives back by `ended`. Or a `Waiter`, the call's place in line, which the caller
-            gives up by `leave`. Or `Postponed` if the next dial begins later than `patience` allows.
+            A `Slot` if the call has got a connection. Pass it to `ended` when the call ends.
+            A `Waiter` if the call was queued. Pass it to `leave` if the call stops waiting.
+            `Postponed` if no connection is usable, and the next dial begins later than `patience` allows.
 
         Raises:
             OverloadedError: too many calls wait already.
@@ -136,9 +141,11 @@ class Assignment:
         return waiter
 
     def take_only(self, now: float) -> Slot | None:
-        """Fast path: assign a call to the endpoint's only connection, if that has ample room. Otherwise return None.
+        """Fast path: assign a call to the endpoint's only connection, and return that connection's slot.
 
-        This leaves no work for the caller in `granted`, `closing` or `dial_due`.
+        Return None unless there is exactly one connection, no call is waiting, and the connection stays below
+        `soft_stream_limit` with this call. After this method, the caller has no waiting call to wake, and no
+        connection to close or dial.
         """
         if len(self.slots) != 1 or self.waiting:
             return None
@@ -170,9 +177,10 @@ class Assignment:
             self.waiting.remove(waiter)
 
     def ended(self, slot: Slot, now: float) -> bool:
-        """Record that a call on this connection has ended.
+        """Record that a call on the connection `slot` has ended.
 
-        Return whether the caller may now have work to do: see `granted`, `closing` and `dial_due`.
+        Return True if the caller must now check for follow-up work: waiting calls to wake (`granted`), connections
+        to close (`closing`), or a connection to dial (`dial_due`).
         """
         slot.calls -= 1
         slot.last_used = now
@@ -185,9 +193,10 @@ class Assignment:
     # ------------------------------------------------------------ dialling
 
     def dial_due(self, now: float) -> float | None:
-        """Return the seconds until another connection must be dialled, or None if none is needed or allowed.
+        """Return in how many seconds to dial another connection, or None if no connection is needed or allowed.
 
-        Ask again after each `dialling`.
+        Several dials may be needed. So after you have started a dial and reported it with `dialling`, call this
+        method again.
         """
         usable = list(self._usable(now))
         if len(usable) + self.dials >= self.max_connections:
@@ -302,9 +311,10 @@ class Assignment:
             self.redial.lasted()
 
     def _sweep(self, now: float) -> None:
-        """Retire connections that are lost or too old, and release retiring ones without calls.
+        """Stop assigning calls to connections that are lost or too old, by marking them as retiring.
 
-        The calls of a lost connection notice that by themselves.
+        A retiring connection that has no calls left moves to the list `closing`. This method does not fail the
+        calls on a lost connection: they get their error from the connection itself.
         """
         for slot in list(self.slots):
             if slot.connection.has_left and not slot.is_retiring:
@@ -320,7 +330,12 @@ class Assignment:
                 self.closing.append(slot.connection)
 
     def _has_to_stay(self, old: Slot, now: float) -> bool:
-        """Return whether an expired connection must keep taking calls, because too many others are waiting to close."""
+        """Return whether a connection that has reached its maximum age must still accept new calls.
+
+        A retired connection stays open until its last call ends, so endless calls could pile up any number of
+        connections. To prevent that, a connection with running calls and room for more is not retired while
+        `max_connections` others are still retiring.
+        """
         retiring = sum(slot.is_retiring and not slot.connection.has_left for slot in self.slots)
         is_replaced = len(list(self._usable(now))) + self.dials >= self.max_connections
         return retiring >= self.max_connections and 0 < old.calls < self._hard_limit(old) and not is_replaced

@@ -76,7 +76,11 @@ class Breaker:
         return BreakerState.RECOVERING if now < self.recovered_at else BreakerState.CLOSED
 
     def share(self, now: float) -> float:
-        """Return the fraction of its usual calls that the endpoint should get, from 0 to 1."""
+        """Return how much of its normal traffic the endpoint should get now, as a fraction from 0 to 1.
+
+        The fraction is 0 while the breaker refuses calls. After the breaker has closed again, it rises gradually
+        to 1.
+        """
         if now < self.probe_at:
             return 0.0
         if self.is_open or now >= self.recovered_at:

@@ -64,7 +64,7 @@ async def each(messages: Iterable[Q]) -> AsyncIterator[Q]:
 
 
 def is_ready_made(messages: object) -> bool:
-    """Return whether the messages come from a list or a tuple, so that no user code runs between them."""
+    """Return whether `messages` is a list or a tuple. Iterating over these runs none of the user's code."""
     return type(messages) in _READY_MADE
 
 
@@ -188,8 +188,12 @@ class ClientCall(Generic[Q, R]):
     async def send_message(self, message: Q, *, end: bool = False) -> None:
         """Send a message; wait if the peer's flow control requires it.
 
-        A message of a request stream has left this process when this returns, whatever the caller does next. Once the
-        server has ended the call with OK, messages are dropped.
+        On a request stream, the message has been written to the socket when this returns. So it is sent even if you
+        block the event loop afterwards.
+
+        The server may end the call with OK before you have sent everything. Further messages are then dropped
+        silently in the task that runs the call's `async with` block. Any other task gets Cancelled, so that it
+        stops sending.
 
         Args:
             end: this is the last message.
@@ -197,8 +201,7 @@ class ClientCall(Generic[Q, R]):
         Raises:
             SerializationError: the message cannot be encoded. Nothing of it is sent, and the call continues.
             ResourceExhausted: the message exceeds the size limit. Nothing of it is sent, and the call continues.
-            Cancelled: the server has ended the call with OK, and the sender is not the task that has entered the call.
-                This makes such a task stop.
+            Cancelled: the server has already ended the call with OK, as described above.
         """
         framed = self._frame(message)
         if self._request is UNSENT and not self.method.client_streaming and self._stream.send_at_once(framed):
@@ -254,10 +257,13 @@ class ClientCall(Generic[Q, R]):
         return True
 
     def _send_with_next(self, framed: Framed, is_last: bool = False) -> bool:
-        """Buffer a stream's message, to be written with the next message. Return False if it has to wait.
+        """Add an encoded request to the write buffer and return True, or return False if that needs a wait.
+
+        By default the message is written later, together with the messages that follow it. After many messages in
+        a row, this also returns False, so that the caller awaits and other tasks can run.
 
         Args:
-            is_last: write the message now, even if other tasks are due to run.
+            is_last: write the buffer at once, and ignore that limit on messages in a row.
         """
         if self._direct is None or not self._direct.send_now(framed, is_last):
             return False
@@ -270,14 +276,15 @@ class ClientCall(Generic[Q, R]):
         return self._direct is not None and self._send_with_next(self._frame(message), is_last=True)
 
     def _send_if_room(self, message: Q) -> bool:
-        """Buffer a stream's message, to be written with the next message. Return False if it has to wait.
+        """Add a streamed request to the write buffer and return True, or return False if that needs a wait.
 
-        The caller must have the next message ready.
+        The message is not written at once, so that it can share a write with the next message. Use this only if the
+        next message is ready, since the buffered message would otherwise be delayed.
         """
         return self._direct is not None and self._direct.turns > 0 and self._send_with_next(self._frame(message))
 
     async def _send_in_turn(self, framed: Framed, *, end: bool = False) -> None:
-        """Send a message after the messages of other tasks, however long it has to wait."""
+        """Send a message, after waiting for any other task that is sending on this call, and for flow control."""
         self._watch_sender()
         async with self._sending:
             if self._request is SENT:
@@ -331,9 +338,10 @@ class ClientCall(Generic[Q, R]):
         return self._stream.located(error)
 
     def _watch_sender(self) -> None:
-        """Watch the task that sends requests, unless it has entered the call itself. If it fails, the call must end.
+        """Arrange that the call is cancelled if the current task, which is sending requests, ends with an exception.
 
-        betterproto's `_stream_stream` iterates the requests in a separate task, and never checks how that task ends.
+        betterproto's `_stream_stream` sends the requests from a separate task, and never checks how that task ends.
+        The task that runs the call's `async with` block is not watched, since its exception ends the call anyway.
         """
         task = self._sender = asyncio.current_task()
         if task is not None and task is not self._owner and task not in self._senders:
@@ -486,9 +494,12 @@ class ClientCall(Generic[Q, R]):
     async def _retry(self, failed: ClientStream[R], attempts: Attempts[Any]) -> None:
         """End the failed attempt and begin the next attempt. If no retry is allowed, raise the call's error.
 
-        The interceptors are exited and entered again only if this task has entered them, since they may hold that
-        task's context variables or timeouts. With a stream of requests they always stay entered, because any task of
-        the call may retry.
+        Interceptors are context managers. Normally they are exited for the failed attempt, and entered again for
+        the next. In two cases they stay entered instead:
+
+        - The current task is not the task that entered them. They may hold that task's context variables or
+          timeouts, which no other task can release.
+        - The requests are a stream. Any of the tasks that use such a call may be the one that retries it.
         """
         reenters = not self.method.client_streaming and asyncio.current_task() is self._owner
 
@@ -621,7 +632,12 @@ class ClientCall(Generic[Q, R]):
                 stream.forget_failure()
 
     def _is_about_to_end(self) -> bool:
-        """Return whether only the status is missing, so that waiting for it is worthwhile."""
+        """Return whether the call is expected to end without further action by the caller.
+
+        That requires that the whole request was sent, and the call has not failed. If the replies are a stream,
+        they must also have arrived. Leaving the `async with` block then waits for the call's status, instead of
+        cancelling the call.
+        """
         if self._stream.failure is not None or self._request is not SENT:
             return False
         return not self.method.server_streaming or self._stream.is_answered

@@ -213,11 +213,13 @@ class Channel(CallMethods):
     def ask(
         self, method: UnaryMethod[R], request: object, timeout: float, metadata: Metadata
     ) -> Coroutine[Any, Any, R]:
-        """Make a unary call and return its reply. This is a faster `unary_unary` for callers that prepare arguments.
+        """Make a unary call and return its reply.
+
+        This is faster than `unary_unary`, because the caller has converted the method and the metadata in advance.
 
         Args:
-            method: a result of `target.method`.
-            metadata: a result of `as_metadata`.
+            method: the method to call, as this channel's `target.method` returns it.
+            metadata: the call's metadata, as `as_metadata` returns it.
         """
         if (tracing := self.target.tracing) is not None and tracing.wants():
             return tracing.call(reply_of, self, method, request, timeout, metadata)
@@ -234,9 +236,10 @@ class Channel(CallMethods):
         """Do nothing at the end of a unary call, since a channel keeps no statistics. Only the library uses this."""
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Channel:
-        """Return the object that opens a call's streams and records its end. Only the library's calls use this.
+        """Return this channel as the `Caller` for a unary call that cannot finish on the fast path. For internal use.
 
-        A pool makes such an object for each call. A plain channel keeps no state for a call, so it returns itself.
+        A `Caller` opens a call's streams and records how the call ended. A pooled channel creates a separate
+        `Caller` for each call. A plain channel needs none, because it keeps no state for a call.
         """
         return self
 
@@ -295,9 +298,10 @@ class Channel(CallMethods):
     __connect__ = connect  # grpclib's name
 
     async def _next_connection(self) -> Connection:
-        """Return a new connection, once the delay before the next dial has passed.
+        """Wait out the backoff delay after the last dial, then dial and return the new connection.
 
-        If the last dial did not reach the server, this raises ConnectError instead of waiting for that delay.
+        If the last dial could not reach the server, this does not wait: it raises ConnectError until the delay has
+        passed. It also raises that error if the delay is longer than `connect_timeout`.
         """
         wait = self._redial.next_dial - asyncio.get_running_loop().time()
         patience = self.config.connect_timeout if self._is_reachable else 0.0

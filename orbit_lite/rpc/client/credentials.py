@@ -67,7 +67,7 @@ class Credentials:
         return replace(endpoint, tls=True) if self._lacks_scheme(text, endpoint) else endpoint
 
     def _parse(self, text: str) -> Endpoint:
-        """Parse an address. Cluster credentials force TLS, whatever the scheme."""
+        """Parse an address. If the credentials require TLS, as `ClusterCredentials` do, even `http://` gets TLS."""
         endpoint = Endpoint.parse(text)
         return replace(endpoint, tls=True) if self.tls.is_required else endpoint
 

@@ -207,7 +207,10 @@ class Dialer:
 
 
 def budget_of(config: TransportConfig) -> Load:
-    """Return a new memory budget for the replies that a channel or a pool has received but not read."""
+    """Return a new memory budget for a channel or a pool.
+
+    The budget limits the bytes of replies that have arrived, but that the program has not read yet.
+    """
     return Load(config.max_waiting, "the client's max_waiting")
 
 

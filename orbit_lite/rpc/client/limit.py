@@ -46,7 +46,10 @@ class ConcurrencyLimit:
 
     @property
     def is_active(self) -> bool:
-        """Whether the caller must report successful calls: a limit is in force, or latency is watched."""
+        """Whether this object needs to be told of successful calls, by `succeeded`.
+
+        That is so while it limits the calls, and also if it is configured to detect overload by their latency.
+        """
         return self.value < inf or self._tolerance is not None
 
     def has_room(self, now: float) -> bool:

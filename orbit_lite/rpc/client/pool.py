@@ -257,9 +257,10 @@ class ConnectionPool:
                 self._forgotten_errors += known.stats.errors
 
     def _wanted(self, known: PoolEndpoint) -> None:
-        """Prepare for a call that needs a connection: restore its endpoint if the pool has forgotten it.
+        """Prepare the pool for a call that needs a connection to the endpoint `known`.
 
-        This also restarts the background tasks that have ended with an earlier event loop.
+        If the pool had removed the endpoint as unused, it is put back. If the pool's background tasks ran on an
+        event loop that has ended since, they are restarted on the current loop.
         """
         self._recall(known)
         if self._cleaner is not None:
@@ -268,7 +269,7 @@ class ConnectionPool:
             self._start_dropper()
 
     def _recall(self, known: PoolEndpoint) -> None:
-        """Put a forgotten endpoint back into the pool, with its statistics."""
+        """Put an endpoint back into the pool, with its statistics, if the pool had removed it as unused."""
         url = known.endpoint.url
         if url not in self._endpoints and self._forgotten.pop(url, None) is known:
             self._endpoints[url] = known
@@ -278,7 +279,11 @@ class ConnectionPool:
             known.target._set_metadata(self._metadata_for(known.endpoint, True))
 
     def let_go(self, known: PoolEndpoint) -> None:
-        """Close and forget an endpoint once its running calls have ended, unless a channel or balancer uses it."""
+        """Schedule an endpoint for removal from the pool, which closes its connections.
+
+        The removal waits until the endpoint's running calls have ended. It is called off if a channel or a
+        balancer uses the endpoint at that time.
+        """
         self._unwanted.add(known)
         self._start_dropper()
 
@@ -287,9 +292,10 @@ class ConnectionPool:
             self._dropper = cancel_before_close(self._tasks.spawn(self._drop_unwanted(), "drop endpoints"))
 
     def unpin(self, endpoint: str) -> None:
-        """Declare that no channel to an endpoint is in use, so that the pool closes it after its running calls.
+        """Tell the pool that the channels to an endpoint are no longer needed.
 
-        A new `channel` to the endpoint keeps it open.
+        The pool then closes the endpoint's connections once their running calls have ended. If `channel` is called
+        for the endpoint again before that, the connections stay open.
         """
         if self._streams is not None:
             self._streams.unpin(endpoint)
@@ -319,9 +325,9 @@ class ConnectionPool:
             self._streams.give_up(endpoint, reason)
 
     def drop(self, is_refused: Callable[[Peer], bool]) -> None:
-        """Abort the connections to the peers that `is_refused` selects, including those of reserved channels.
+        """Abort every connection for whose peer `is_refused` returns True. Its running calls fail with ConnectionLost.
 
-        Their running calls fail with ConnectionLost.
+        This includes the connections of channels that `reserve` has returned.
         """
         for dialer in [owner.dialer for owner in self._endpoints.values()] + [one.dialer for one in self._reserved]:
             dialer.give_up("the peer is not allowed any more", is_refused)
@@ -398,7 +404,7 @@ class ConnectionPool:
                 log.exception("pool clean-up failed")
 
     async def close(self) -> None:
-        """Close every connection. Running and waiting calls fail with a typed error. Further calls do nothing more."""
+        """Close every connection. Running and waiting RPCs fail with an OrbitError. Closing twice is harmless."""
         self.is_closed = True
         if self._streams is not None:
             await self._streams.close()

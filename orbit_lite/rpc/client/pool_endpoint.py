@@ -170,14 +170,15 @@ class PoolEndpoint:
         return slot
 
     async def acquire(self, avoid: Slot | None = None, deadline: Deadline | None = None) -> Slot:
-        """Wait for a connection for one call, and return it. The caller gives it back by `release`.
+        """Wait for a connection for one call, and return it. Pass it to `release` when the call ends.
 
         Raises ConnectError and OverloadedError.
 
         Args:
             avoid: the connection on which the call has failed before. It is used only if there is no other.
-            deadline: the call's deadline. If the next dial begins after it, this raises ConnectError at once. It does
-                not limit the wait otherwise: the caller must do that.
+            deadline: the call's deadline. It serves only to fail early: if no connection is usable, and the backoff
+                delays the next dial beyond the deadline, ConnectError is raised at once. This method does not time
+                out at the deadline, so the caller must enforce it.
         """
         if self._is_closed:
             raise self._closed_error()
@@ -220,9 +221,9 @@ class PoolEndpoint:
             del self._line[waiter], granted  # breaks the cycle between a failed future and its error
 
     def _first_without_stream(self) -> object:
-        """Return the call that has waited longest for a connection.
+        """Return the call that has waited longest for a connection, if the endpoint is at its connection limit.
 
-        Return None if no call waits, or if the pool may still open more connections.
+        Return None if no call waits, or if the endpoint has fewer than `max_connections` connections and dials.
         """
         assignment = self.assignment
         is_at_limit = len(assignment.slots) + assignment.dials >= assignment.max_connections
@@ -346,7 +347,11 @@ class PoolEndpoint:
         self.carry_out()
 
     def refuse_waiting(self, reason: str) -> None:
-        """Fail the calls that wait for a connection. Until a dial succeeds, new calls wait only for a moment."""
+        """Fail all calls that wait for a connection with ConnectError, because the endpoint is known to be down.
+
+        Later calls still dial the endpoint, but they fail too if they get no connection within a short time. The
+        first successful dial restores the normal wait.
+        """
         self._gone = reason
         for waiter in self.assignment.abandon():
             settle([self._line[waiter]], ConnectError(reason, peer=self.endpoint.url))

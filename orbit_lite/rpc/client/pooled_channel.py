@@ -170,10 +170,12 @@ class PooledChannel(CallMethods):
                 observer.call_ended(status, exchange, None, started, True)
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> _PooledCaller:
-        """Return a channel object for one unary call that leaves the fast path.
+        """Return the object that tracks one unary call which cannot finish on the fast path.
+
+        A `ClientCall` continues the call, and uses this object in place of a channel.
 
         Args:
-            exchange: the request, if it was sent already.
+            exchange: the request in flight, if the fast path has already sent it. Otherwise None.
             at: the call's deadline, in monotonic seconds.
         """
         caller = _PooledCaller(self, self._endpoint, at, started, unary.stats)
@@ -210,7 +212,10 @@ class PoolAttempts(Attempts[PooledChannel]):
 
 
 class _PooledCaller:
-    """The state of one call on a pool: its admission and its connection. It implements `Caller` and `Sender`.
+    """The state of one call through a connection pool. It implements the protocols `Caller` and `Sender`.
+
+    It records which connection the call uses, and whether the endpoint's circuit breaker and concurrency limit have
+    admitted the call.
 
     Args:
         at: the call's deadline in monotonic seconds, or inf.

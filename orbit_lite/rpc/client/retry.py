@@ -83,10 +83,11 @@ class RetryPolicy:
 
     @property
     def failover(self) -> Backoff | None:
-        """Delays between the attempts of an actor call; None if retries are turned off.
+        """The backoff between the attempts of a call to an actor; None if retries are turned off.
 
-        Such a call must outlast the restart of a node, and reach the actor's new node soon after. So neither the number
-        of attempts nor the budget ends the call, and both delay and jitter have a limit.
+        A call to an actor has to survive the restart of the actor's node. So it keeps retrying, regardless of the
+        configured number of attempts and of the retry budget. It should also reach the actor soon after the actor
+        is available again. So this backoff caps the configured delay and jitter.
         """
         if not self.transport.retry_attempts:
             return None
@@ -132,15 +133,17 @@ class RetryPolicy:
         draw: float,
         was_limited: bool = False,
     ) -> float | None:
-        """Return the seconds to wait before the next attempt, or None if the call has failed for good.
+        """Return the seconds to wait before the next attempt, or None if the call must not be retried.
 
-        A failure that might be retried is charged to the budget.
+        If the error is of a kind that may be retried, this also takes a token from `budget`, unless the server has
+        refused the call because of overload.
 
         Args:
-            failures: the number of attempts so far, all failed, from 1.
-            remaining: the seconds until the deadline.
+            failures: how many attempts have failed so far, including this one.
+            remaining: the seconds until the call's deadline.
             draw: a random number from 0 to 1, for jitter.
-            was_limited: whether the attempt had an `attempt_limit`.
+            was_limited: whether `attempt_limit` gave the attempt a time limit of its own, to leave time for a retry.
+                If the attempt timed out or could not connect, it is then retried even if the budget is used up.
         """
         if not self.may_repeat(error, idempotent=idempotent):
             return None

@@ -107,13 +107,17 @@ class Target:
         return target
 
     def largest_reply(self, path: str) -> int:
-        """Return the size limit for a method's replies, in bytes. Fast paths handle replies up to `max_reply_size`."""
+        """Return the size limit, in bytes, for the replies of the method at `path`.
+
+        That is `max_reply_size`, except for methods that return an actor's results, whose limit may be higher. The
+        fast paths accept only replies up to `max_reply_size`, and leave larger replies to the general path.
+        """
         return self._max_result_size if path in RESULT_PATHS else self.max_reply_size
 
     def method(self, path: str, request_type: type, reply_type: type[R]) -> UnaryMethod[R]:
-        """Return the `UnaryMethod`, with its encoder and decoder, for a method's path and message types.
+        """Return a `UnaryMethod`, which encodes the requests and decodes the replies of the method at `path`.
 
-        The cache keeps one entry for each path, since the types of a path hardly ever change.
+        The result is cached by path. A call with other message types replaces the cached entry, but that is rare.
         """
         known = self._methods.get(path)
         if (

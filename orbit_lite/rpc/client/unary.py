@@ -26,9 +26,10 @@ __all__ = ["reply_of"]
 
 
 class Sender(Protocol):
-    """The interface through which the unary fast path uses a channel. Times are monotonic seconds.
+    """The methods that a channel must have, so that unary calls can use it on the fast path.
 
-    Unlike a `Caller`, one sender may serve many calls.
+    All times are monotonic seconds. A sender, such as the channel itself, may serve many calls. In that it differs
+    from the `Caller` that it returns for a single call which leaves the fast path.
     """
 
     @property
@@ -45,10 +46,11 @@ class Sender(Protocol):
         """
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Caller:
-        """Return the channel for a ClientCall that continues a call which has left the fast path.
+        """Return the object that a `ClientCall` uses as its channel, to continue a call that has left the fast path.
 
         Args:
-            at: when the call's own time limit ends.
+            exchange: the request in flight, if the fast path has already sent it. Otherwise None.
+            at: when the call's timeout expires, in monotonic seconds.
         """
 
 

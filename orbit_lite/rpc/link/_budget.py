@@ -120,8 +120,9 @@ class Load:
     def _liable(self) -> list[Backlog]:
         """Return the connections whose streams may be ended to bring memory use back within the budget.
 
-        Bytes of large messages in transit may exceed the budget (see `Backlog.excused`). If only such bytes exceed it,
-        the result has just the stalled connections.
+        Large messages that are still making progress are allowed to exceed the budget (see `Backlog.excused`). If
+        memory use is over the budget even without these messages, return all connections that use memory.
+        Otherwise return only the connections that have stalled.
         """
         excused = sum(backlog.excused for backlog in self.backlogs if backlog not in self.stalled)
         return [backlog for backlog in self.backlogs if self.size - excused > self.limit or backlog in self.stalled]
@@ -132,10 +133,12 @@ class Load:
         asyncio.get_running_loop().call_later(PATIENCE, self._check, moved, context=Context())
 
     def _check(self, moved: dict[Backlog, int]) -> None:
-        """Find the stalled connections, and repeat this check while memory is short.
+        """Find the connections whose large messages have stalled. While memory is short, schedule the next check.
+
+        A connection has stalled if it has transferred fewer than `PACE` bytes a second since the last check.
 
         Args:
-            moved: for each connection, the bytes that it had transferred at the last check.
+            moved: for each connection, the total of bytes that it had transferred at the time of the last check.
         """
         if self.size > self.tight:
             self.stalled = {backlog for backlog, before in moved.items() if backlog.moved - before < PACE * PATIENCE}
@@ -148,10 +151,12 @@ class Load:
             backlog.give_turn()
 
     def admit(self, backlog: Backlog, stream: Holder) -> None:
-        """Enforce the limit after a stream has added a reply.
+        """Enforce the memory limit after `stream` has charged a new reply to the budget.
 
-        Any number of handlers may reply in one turn of the loop. If each reply evicted an older reply, all would be in
-        memory together. So once an eighth of the budget has been evicted in a turn, the new stream is ended instead.
+        Normally this ends the largest streams. But an ended stream frees its memory only in the event loop's next
+        iteration, and any number of handlers may add replies before that. Ending one older stream for each new
+        reply would thus not bound the memory. So once streams with an eighth of the budget have been ended in one
+        iteration, `stream` itself is ended instead.
         """
         if self.size > self.tight and not self._is_watching:
             self._watch()
@@ -169,14 +174,15 @@ class Load:
 
 
 class Backlog(Watchers):
-    """One connection's share of the memory budget (`Load`).
+    """Tracks how much of the shared memory budget (`Load`) the streams of one connection use.
 
-    The backlog is full when too many replies wait for the client to read them. New calls then `wait`, and later wake
-    one after the other.
+    On a server, it also slows down a client that does not read its replies. While too many bytes of replies are
+    unsent, `is_full` is True, and the client's new calls block in `wait`. When it is False again, they wake one
+    after the other.
 
     Args:
-        max_unsent: the bytes of waiting replies at which the backlog is full. With None, that is an eighth of what the
-            budget has left, and only unary replies count, since no client leaves those unread for long.
+        max_unsent: how many bytes of unsent replies make `is_full` True. None means an eighth of the unused budget.
+            With None, only unary replies count, because a client may be right to read a stream slowly.
     """
 
     __slots__ = (
@@ -246,19 +252,23 @@ class Backlog(Watchers):
 
     @property
     def excused(self) -> int:
-        """The bytes that may exceed the budget while this connection makes progress.
+        """How many of this connection's bytes may exceed the budget, as long as the connection has not stalled.
 
-        These are the large incomplete requests, which `max_unfinished` bounds, the largest reply that is being sent,
-        and the unencoded originals of all such replies.
+        It is the sum of:
+
+        - the large requests that have partly arrived (the setting `max_unfinished` limits these separately),
+        - the largest of the replies that are being sent,
+        - the message objects that the handlers still keep for all large replies that are being sent.
         """
         replies = self.replies.values()
         largest = max((reply.size for reply in replies), default=0)
         return min(self.size, sum(self.requests.values()) + largest + sum(reply.original for reply in replies))
 
     def busy_methods(self) -> set[str | None]:
-        """Return the methods whose new calls must wait, because memory is short and a large reply is being sent.
+        """Return the paths of the methods whose new calls on this connection must wait before they start.
 
-        No call waits on a stalled connection.
+        While memory is short, these are the methods that are sending a large reply on the connection. The set is
+        empty if memory is not short, or if the connection has stalled, so that those replies might never end.
         """
         if self.load.size <= self.load.turns_from or self in self.load.stalled:
             return set()
@@ -278,14 +288,21 @@ class Backlog(Watchers):
             turn.get_loop().call_soon(self.give_turn)  # after this call's handler has begun
 
     def give_turn(self) -> None:
-        """Wake the first waiting call whose method is not among the `busy_methods`. That call then wakes the next."""
+        """Wake the first call in `wait_for_turn` whose method is no longer among the `busy_methods`.
+
+        Only one call is woken. That call schedules this method again, so the other calls follow one by one.
+        """
         busy = self.busy_methods()
         turn = next((turn for turn, method in self._turns.items() if method not in busy), None)
         if turn is not None and not turn.done():
             turn.set_result(None)
 
     def begin_request(self, stream: Holder, size: int) -> None:
-        """Note that a stream waits for the rest of a large request, which takes `size` bytes so far."""
+        """Record that a stream has received part of a large request, and waits for the rest.
+
+        Args:
+            size: the bytes of memory that the incomplete request uses so far.
+        """
         self.requests = self.requests or {}
         self.requests[stream] = size
 
@@ -301,7 +318,8 @@ class Backlog(Watchers):
     def end_reply(self, stream: Holder) -> None:
         """Record that a stream has stopped sending a large reply.
 
-        Waiting calls wake only in the event loop's next iteration, so that the stream's next reply goes first.
+        New calls may be waiting for that reply to end. They are woken only in the event loop's next iteration. That
+        gives the stream a chance to begin its next reply before they start.
         """
         self.replies.pop(stream, None)
         if self._turns:
@@ -328,6 +346,10 @@ class Backlog(Watchers):
                 return
 
     def took(self, size: int, now: float) -> None:
-        """Record that the peer has read `size` bytes. That postpones its stall timeout by `size / PACE` seconds."""
+        """Record that the peer has read `size` bytes, which shows that the connection is not stalled.
+
+        The stall timeout counts from `taken_at`. Every `PACE` bytes move that time forward by one second, but never
+        beyond `now`. So a peer that reads too slowly still times out.
+        """
         self.moved += size
         self.taken_at = min(now, self.taken_at + size / PACE)

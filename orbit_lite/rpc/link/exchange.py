@@ -30,14 +30,17 @@ _PREFIX_SIZE = PREFIX.size
 
 
 class Exchange(Wakeup):
-    """A unary request in flight. Await it once to wait for the response.
+    """A unary call on the fast path, whose request was sent. It is cheaper than a full `Stream`.
 
-    If `reply` is set afterwards, the call is done, and the connection has forgotten it. Otherwise call `collect`. If
-    that returns None, too, continue with `stream`.
+    Await it once to wait for the response. Then get the reply in up to three steps:
+
+    1. If the attribute `reply` is set, the call has succeeded, and needs no cleanup.
+    2. Otherwise call `collect`, which returns the reply if it has arrived in one piece with the status OK.
+    3. If `collect` returns None, call `stream` to get a full `Stream`, and read the response from that.
 
     Args:
-        expires: when to reset the stream, in monotonic seconds.
-        max_size: the most bytes of a reply.
+        expires: the call's deadline, in monotonic seconds. The HTTP/2 stream is reset at that time.
+        max_size: the size limit of the reply, in bytes.
     """
 
     __slots__ = ("_connection", "_id", "_stream", "expires", "head", "max_size", "reply", "tail", "ticket")

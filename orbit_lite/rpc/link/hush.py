@@ -25,10 +25,13 @@ _MAY_WAIT = frozenset({PING, SETTINGS, WINDOW_UPDATE})
 
 
 class Hush:
-    """Delays a connection's output while it consists only of PING, SETTINGS and WINDOW_UPDATE frames.
+    """Delays a client's PING, SETTINGS and WINDOW_UPDATE frames while a server that is closing sends its last replies.
+
+    If such a frame arrived at the server's closed socket, the replies that are still unsent could be lost. Output
+    that contains any other frame is not delayed.
 
     Args:
-        flush: called when the delay ends. It must send the output unless `holds` returns True.
+        flush: called when the delay ends. It must call `holds`, and write the output if the result is False.
     """
 
     __slots__ = ("_flush", "_h2", "_is_due", "_loop", "_timer")
@@ -41,7 +44,7 @@ class Hush:
         self._is_due = False
 
     def holds(self) -> bool:
-        """Return whether the output has to wait. If not, the caller must send it."""
+        """Return True if the connection's pending output must be delayed. On False, the caller must write it now."""
         if self._is_due or not _may_wait(self._h2):
             self.stop()
             return False

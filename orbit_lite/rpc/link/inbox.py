@@ -56,7 +56,11 @@ class Inbox:
         self._timer: asyncio.TimerHandle | None = None
 
     def receive(self, data: bytes | memoryview, now: float) -> None:
-        """Pass the events in received bytes to the connection. If some are left for later, reading pauses."""
+        """Parse received bytes into HTTP/2 events, and pass each event to the connection.
+
+        The parser may postpone some events to a later iteration of the event loop. Reading from the socket then
+        pauses until those events have been handled.
+        """
         outbox, connection, reader = self._outbox, self._connection, self._reader
         outbox.is_reading = outbox.is_answering = True
         outbox.batch = FIRST_BATCH
@@ -106,7 +110,7 @@ class Inbox:
     # ---------------------------------------------------------------- time
 
     def watch(self) -> None:
-        """Set a timer for the peer's next time limit, such as that for finishing a frame or a header block."""
+        """Set a timer that detects a peer which takes too long, for example to finish a frame that it has begun."""
         if (when := self._reader.next_timer()) is not None:
             self._timer = self._loop.call_at(when, self._check_time)
 

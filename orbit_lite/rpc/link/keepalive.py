@@ -41,11 +41,13 @@ PERMITTED_INTERVAL = 305.0
 
 
 def recovery_time(loss: float, *, pause: float | None = None) -> float:
-    """Return for how many seconds a connection can be silent if the network drops all packets for `loss` seconds.
+    """Return how many seconds a connection may stay silent after the start of a network outage of `loss` seconds.
+
+    The silence outlasts the outage, because TCP resends lost packets only after a pause.
 
     Args:
-        pause: TCP's longest pause between two retransmissions. TCP doubles each pause, so by default the last pause
-            is as long as `loss`.
+        pause: the longest pause between two of TCP's retransmissions, if it is limited. Without a limit, TCP
+            doubles the pause each time, so the last pause is assumed to be as long as the outage.
     """
     silence = loss + (loss if pause is None else pause)
     return silence * 9 / 8 + DOUBT  # Linux's timers are late by up to an eighth, and the answer has yet to travel
@@ -80,8 +82,10 @@ class KeepAlive:
     Args:
         interval: the seconds of silence before a PING.
         timeout: the seconds that the peer has to answer a PING.
-        shared: whether several connections use this object. Then its checks may be slightly late.
-        rations: whether to send only the PINGs that any server permits.
+        shared: whether several connections use this object. If so, a check may be delayed slightly, so that one
+            timer covers many connections.
+        rations: whether to send PINGs so rarely that even a gRPC server with default settings tolerates them. A
+            second PING then waits until the peer has answered a call, or for about five minutes.
     """
 
     __slots__ = (
@@ -123,7 +127,10 @@ class KeepAlive:
         self._look_at(self._loop.time() + self._interval)
 
     def hurry(self, connection: Watched) -> None:
-        """Check a connection earlier than the keep-alive interval requires, because a call waits for the peer."""
+        """Check a connection within about a second, instead of after the whole keep-alive interval.
+
+        Call this when a call begins to wait for the peer, so that a dead connection is noticed soon.
+        """
         connection.is_hurried = True
         self._look_at(self._loop.time() + self._early)
 
@@ -150,7 +157,11 @@ class KeepAlive:
             self._look_at(first)
 
     def _due(self, connection: Watched, now: float) -> float:
-        """Test a connection, divert its new calls, or close it, as is due. Return when to check it again."""
+        """Check one connection, and return the time of its next check.
+
+        Depending on how long the peer has been silent, this sends a PING or an empty SETTINGS frame as a test,
+        stops new calls on the connection, or closes the connection.
+        """
         since = connection.unanswered_since
         overdue_at = math.inf if since is None else since + self._interval
         if connection.challenged_at < overdue_at <= now:
@@ -187,10 +198,11 @@ class KeepAlive:
         return connection.gives_up_at
 
     def _ping_if_due(self, connection: Watched, overdue_at: float, now: float) -> float:
-        """Send a PING if a connection has been silent for too long. Return when to check again.
+        """Send a PING if a connection has been silent for too long. Return the time of the next check.
 
         Args:
-            overdue_at: when a call will have been unanswered for the whole interval.
+            overdue_at: the time at which the oldest unanswered call will have waited for a whole keep-alive
+                interval. A PING may be due then, even if other data is arriving. Infinite if there is no such call.
         """
         connection.pinged_at = None
         if not connection.is_worth_a_ping:

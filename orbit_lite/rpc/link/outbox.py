@@ -118,9 +118,9 @@ class Outbox:
         return len(self._receipts) < MAX_RECEIPTS and self._h2.goaway_sent is None
 
     def ask_for_receipt(self) -> int:
-        """Add a PING to the output, whose answer proves that the peer has received all earlier bytes.
+        """Add a PING to the output. Its answer will prove that the peer has received all bytes before it.
 
-        Return the value that `delivered` will have after that answer.
+        Return the number of those bytes. The attribute `delivered` reaches this number when the answer arrives.
         """
         sent = self.written + len(self._h2.out)
         self._h2.ping(sent.to_bytes(8))
@@ -139,11 +139,18 @@ class Outbox:
 
     @property
     def needs_loop(self) -> bool:
-        """Whether the event loop must run to finish a `flush`: the transport still buffers bytes, or is closing."""
+        """Whether the event loop has to run before the flushed output is completely written to the socket.
+
+        That is so if the transport still buffers bytes, or is closing.
+        """
         return self.is_paused or self.transport is None or self.transport.is_closing()
 
     def hush(self) -> None:
-        """From now on, delay control frames while the peer is sending. The module `hush` says why."""
+        """From now on, delay PING, SETTINGS and WINDOW_UPDATE frames while the server is still sending.
+
+        A client calls this after a GOAWAY. If such a frame reached a server that has closed its socket, the
+        server's last replies could be lost. See the module `hush`.
+        """
         self._hush = self._hush or Hush(self._loop, self._h2, self.flush)
 
     def close(self) -> None:
@@ -182,9 +189,10 @@ class Outbox:
             self.flush()
 
     def sent_head(self) -> None:
-        """Record that a call has added a header block to the output.
+        """Record that a call has added its headers to the connection's pending output.
 
-        The block is written with the call's first message, or at the end of the event loop's iteration.
+        This does not write them to the socket yet. They are written together with the call's first message, or at
+        the latest when the event loop's current iteration ends.
         """
         if self.turn is None and not self.is_answering:
             self.turn = self._loop.call_soon(self._end_turn)
@@ -192,9 +200,10 @@ class Outbox:
         self._calls += not self.is_answering
 
     def sent_message(self) -> None:
-        """Record that a stream has added one of several messages in a row, and flush if the batch is full.
+        """Record that a streaming call has added a message to the output. Write the output once it fills a batch.
 
-        The batches start small and grow. So the peer can start soon, and many messages cost few system calls.
+        The first batch is small, so that the peer gets the first messages soon. Each further batch is twice as
+        large, up to a limit, so that a long stream needs few system calls.
         """
         unsent = self._unsent = self._unsent + MESSAGE
         if unsent >= self.batch or len(self._h2.out) >= BATCH_BYTES:

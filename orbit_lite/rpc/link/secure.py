@@ -121,7 +121,10 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
             self._read()
 
     async def wait_shaken(self) -> asyncio.BufferedProtocol:
-        """Return the connection after a client's handshake. Call this once. Raises OSError and AuthenticationError."""
+        """On a client, wait until the TLS handshake is complete, and return the HTTP/2 connection.
+
+        This may be called only once. Raises OSError and AuthenticationError.
+        """
         if self._shaken is None:
             raise InternalError("a server does not wait for a handshake")
         try:
@@ -305,10 +308,10 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
 
 class Handshakes:
-    """Limits and schedules the TLS handshakes of a server, which any peer can start.
+    """Keeps TLS handshakes from overloading a server, since any peer can start them without authentication.
 
-    If too many are open, the host with the most handshakes loses its oldest. All handshakes together get only a share
-    of the event loop, because each costs about a millisecond, as much as 50 calls.
+    If too many handshakes are open, the oldest handshake of the host with the most is aborted. Handshakes may also
+    use only a part of the event loop's time, because each costs about a millisecond, as much as 50 calls.
 
     Args:
         timeout: the seconds that a handshake may take.
@@ -344,7 +347,11 @@ class Handshakes:
                 del self._hosts[one.host]
 
     def wait(self, one: SecureTransport) -> None:
-        """Queue the next step of a handshake. Call this once for all data that has arrived."""
+        """Queue a handshake that has received data, so that its next step runs when its turn comes.
+
+        Do not call this again while the handshake is still queued: its next step handles all data that has arrived
+        by then.
+        """
         self._waiting.setdefault(one.host, deque()).append(one)
         if self._turn is None:
             self._turn = asyncio.get_running_loop().call_soon(self._take_turn)

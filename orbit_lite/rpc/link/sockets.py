@@ -78,10 +78,11 @@ def last_words(transport: asyncio.BaseTransport, buffer: memoryview) -> Iterator
 
 
 def disconnect(held: socket.socket | None) -> None:
-    """Detach this process from a socket, so that only other processes keep its connection or port.
+    """In a forked child, give up an inherited socket without disturbing the parent's use of it.
 
-    This puts an unconnected socket under the same descriptor. Closing the transport would also remove the socket from
-    the event loop's selector, which a forked child shares with its parent.
+    The socket's file descriptor is redirected to a new, unconnected socket. Closing the socket's asyncio transport
+    would not do, because that also removes the socket from the event loop's selector. The child shares that
+    selector with the parent, which would then get no more events for the socket.
     """
     if held is not None and held.fileno() >= 0:
         with suppress(OSError), socket.socket(unix_family()) as unconnected:

@@ -42,12 +42,13 @@ class Expiring(Protocol):
 
 
 class Expiry:
-    """Expires open calls without storing their deadlines: it scans all calls when the earliest may expire.
+    """Enforces the deadlines of many calls with a single timer.
 
-    This suits objects that are short-lived, numerous and hardly ever late.
+    It remembers only the earliest deadline. At that time it scans all open calls, and expires those that are
+    overdue. That is cheap if calls are numerous and short, and hardly ever reach their deadlines.
 
     Args:
-        open_now: returns the calls that are open.
+        open_now: returns the calls that are open. Each has its deadline in the attribute `expires`.
     """
 
     __slots__ = ("_handle", "_open", "earliest", "loop")
@@ -132,9 +133,10 @@ class Timer:
 
 
 class Timers(Expiry):
-    """Runs callbacks at their deadlines, with a single timer of the event loop.
+    """Runs many callbacks at their deadlines, using a single timer of the event loop.
 
-    Unlike a plain `Expiry`, it stores its entries itself. So it suits calls that no connection or server lists.
+    The base class `Expiry` needs a function that lists the open calls, as a connection or a server can provide.
+    This class keeps a set of its pending timers instead, so it also works for calls that are in no such list.
     """
 
     __slots__ = ("_bucket",)
@@ -155,6 +157,9 @@ class Timers(Expiry):
         return timer
 
     def forget(self, key: float) -> None:
-        """Stop the event loop's timer if no `Timer` is left, unless it fires soon anyway. Only `Timer` calls this."""
+        """Cancel the event loop's timer if no callback is pending any more. Only `Timer` calls this.
+
+        If the loop's timer is due within a minute, it is left to fire without effect.
+        """
         if not self._bucket and self.earliest > monotonic() + _SOON:
             self.stop()

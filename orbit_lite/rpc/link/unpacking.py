@@ -32,7 +32,11 @@ class _Turns:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     async def take(self) -> None:
-        """Wait until the byte limit of an event loop's iteration lets the caller decompress another piece."""
+        """Wait until the caller may decompress the next piece of a message.
+
+        Only a limited number of bytes may be decompressed in one iteration of the event loop. If that number is
+        used up, this waits for a later iteration.
+        """
         if self._left <= 0:
             waiter = self._loop.create_future()
             self._waiting.append(waiter)
@@ -61,7 +65,7 @@ _turns: WeakValueDictionary[int, _Turns] = WeakValueDictionary()
 
 
 class Unpacker:
-    """Unpacks the messages of one connection, one after the other."""
+    """Decompresses the messages that one connection receives, one message at a time."""
 
     __slots__ = ("_lock", "_turns")
 

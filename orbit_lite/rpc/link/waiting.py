@@ -32,7 +32,11 @@ class Places:
         self.offers = 0
 
     async def take(self) -> None:
-        """Wait until the call may open a stream. Before its next `await`, the caller must open it or call `offer`."""
+        """Wait until the connection's limit on concurrent streams allows the caller to open a stream.
+
+        The free place is not reserved, so the caller must open its stream before its next `await`. If it decides
+        not to, it must call `offer`, which gives the place to the next waiting call.
+        """
         was_offered = False
         while self._free() - self.offers <= 0 or (self.waiters and not was_offered):
             await self._wait()

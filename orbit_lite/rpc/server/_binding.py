@@ -16,9 +16,10 @@ _NEAR = 20
 
 
 def listen_near(host: str, port: int) -> socket.socket:
-    """Return a socket that listens on `port`, or on the next free port if that is taken. Raises IoError.
+    """Return a socket that listens on `port` or, if that is taken, on the next higher free port. Raises IoError.
 
-    Counting up gives several nodes on one machine ports that people can guess.
+    Several nodes on one machine thus get consecutive ports, which are easy to guess. If 20 ports in a row are
+    taken, the system chooses any free port.
     """
     for candidate in range(port, port + _NEAR):
         try:
@@ -47,6 +48,9 @@ def listen(host: str, port: int, *, option: str = "--grpc-port") -> socket.socke
 
 
 def is_wildcard(host: str) -> bool:
-    """Return whether the host means all interfaces: a node can listen on such an address, but nobody can call it."""
+    """Return whether `host` stands for all network interfaces, as `0.0.0.0`, `::` and `*` do.
+
+    A node can listen on such an address, but other machines cannot use it to reach the node.
+    """
     address = ip_of(host)
     return host == "*" if address is None else address.is_unspecified

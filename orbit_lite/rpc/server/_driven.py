@@ -18,7 +18,11 @@ from orbit_lite.rpc.wire.headers import RequestHead
 
 
 class DrivenServerCall(ServerCall[bytes, bytes]):
-    """A served call of any path, with raw bytes as messages. Its handler sets `method` once it knows the method."""
+    """A call to a `DrivenServer`, whose single handler serves all methods. Its messages are raw bytes.
+
+    The server does not know which method a request's path stands for. The handler looks that up, and then sets the
+    attribute `method`.
+    """
 
     __slots__ = ()
 
@@ -41,9 +45,10 @@ class DrivenServerCall(ServerCall[bytes, bytes]):
         return self._send_now(message)
 
     def send_if_room(self, message: bytes) -> bool:
-        """Buffer a reply, to be written together with the next reply. Return False if it would have to wait.
+        """Add a reply to the write buffer and return True, or return False if that is impossible without waiting.
 
-        The caller must have the next reply ready.
+        The reply is not written at once, so that it can share a write with the next reply. Use this only if the next
+        reply is ready, since the buffered reply would otherwise be delayed.
         """
         return self._send_if_room(message)
 
@@ -81,6 +86,9 @@ class DrivenServer(Server):
         self._make_call = DrivenServerCall
 
     async def adopt(self, bound: socket.socket, tls: TlsLike | None) -> None:
-        """Listen on a socket, and clean up after it as if this server had bound it."""
+        """Listen on a socket that the caller has bound, and take ownership of it.
+
+        If it is a Unix socket, the server removes its file when it stops.
+        """
         self._listeners.adopt(bound)
         await self.start(sock=bound, ssl=tls)

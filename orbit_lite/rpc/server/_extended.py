@@ -30,7 +30,13 @@ class ExtendedCall(ServerCall[Any, Any]):
         self._told_head = self._told_status = False
 
     async def run(self, handler: object, intercepted: Callable[[Any, Any], Awaitable[None]]) -> None:
-        """Run the handler, or what a listener puts in its place, inside the interceptors. End the call."""
+        """Serve the call: dispatch grpclib's `RecvRequest` event, run the handler, and send the call's status.
+
+        A listener for that event may replace the handler.
+
+        Args:
+            intercepted: a function that runs a handler for a call inside the server's interceptors.
+        """
         try:
             metadata, handler = await self._events.recv_request(
                 MultiDict(self.metadata.items()),

@@ -104,7 +104,11 @@ class ServedMethod:
         self.frame_packed = framer(write, largest, packed=True, record=record, apart=True) if packed else None
 
     def sort_in(self) -> None:
-        """Move the recorded message sizes into their histograms if there are many. Streams call this now and then."""
+        """Add the recently recorded message sizes to the method's histograms, if enough of them have piled up.
+
+        Recording a size only appends it to a list. A streaming call uses this method now and then to keep that list
+        short.
+        """
         if self.stats is not None and len(self.stats.requests.new) + len(self.stats.replies.new) >= BATCH:
             self.stats.sort_in()
 
@@ -417,18 +421,20 @@ class ServerCall(Generic[Q, R]):
         return self._may_send_now and self.stream.send_now(self._frame(message), is_alone=True)
 
     def _send_if_room(self, message: R) -> bool:
-        """Buffer a stream's reply, to be written together with others. Return False if it would have to wait.
+        """Add a streamed reply to the write buffer and return True, or return False if that needs a wait.
 
-        Use this only in a sender that never computes for long, since the reply would wait meanwhile.
+        The reply is written later, together with other replies. So the caller must not run a long computation
+        afterwards, which would delay the reply.
         """
         if is_sent := self._may_send_now and self.stream.turns > 0 and self.stream.send_now(self._frame(message)):
             self._sent += 1
         return is_sent
 
     def hold(self, message: R) -> bool:
-        """Buffer a unary reply until the handler ends, since the caller cannot use it before the status.
+        """Buffer the reply of a unary call, so that it is sent together with the status when the handler ends.
 
-        Return False if the reply cannot be buffered: use `send_message` then. Raises the same errors as `send_message`.
+        This costs the client no time, because it cannot use a unary reply before the status has arrived. Return
+        False if the reply cannot be buffered. In that case, use `send_message`, which raises the same errors.
         """
         if (
             self.method.server_streaming
@@ -522,11 +528,14 @@ class ServerCall(Generic[Q, R]):
             self._on_abandoned(self)
 
     async def wait_for_room(self, code: ErrorCode = ErrorCode.CANCEL, *, size: int = 0) -> None:
-        """Wait while too many replies on this connection are unread. Raises Cancelled if the call ends first.
+        """Wait while the client has left too many replies on this connection unread.
+
+        Raises Cancelled if the call ends first. If the client reads nothing for `stall_timeout` seconds, the
+        call's stream is reset.
 
         Args:
-            code: the code with which the stream is reset after a `stall_timeout`.
-            size: the bytes that this call keeps in memory while it waits.
+            code: the HTTP/2 error code for that reset.
+            size: the bytes that this call keeps in memory while it waits. They count against the memory budget.
         """
         try:
             await self.stream.wait_until_clear(code, size)

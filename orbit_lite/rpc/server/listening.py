@@ -53,7 +53,11 @@ def _accept(make: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
 
 
 async def _listen_on_one_port(listen: Callable[[int | None], Awaitable[_Listener]], port: int | None) -> _Listener:
-    """Listen on the same port at all addresses of a host. For port 0, asyncio takes another port at each address."""
+    """Call `listen`, and make sure that the result uses the same port at all of the host's addresses.
+
+    With port 0, asyncio picks a different free port for each address. In that case this function closes the
+    listener, and listens again with one of those ports at all addresses.
+    """
     for _ in range(_PORT_ATTEMPTS):
         listener = await listen(port)
         ports = {bound.getsockname()[1] for bound in listener.sockets}
@@ -103,9 +107,10 @@ class Listeners:
         return [name for listener in self._open if listener.sockets for name in self._names[listener]]
 
     def adopt(self, sock: socket.socket) -> None:
-        """Take ownership of a socket before it is passed to `open`, as if `open` had created it.
+        """Take ownership of a socket that the caller has created. Call this before you pass the socket to `open`.
 
-        So its Unix path is removed when the server stops, and a forked child does not keep it.
+        Ownership has two effects: the file of a Unix socket is removed when the server stops, and a forked child
+        process gives up its copy of the socket.
         """
         self._own.append(sock)
         if isinstance(path := sock.getsockname(), str):

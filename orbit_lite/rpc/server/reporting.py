@@ -48,7 +48,10 @@ class LoadReporter:
         return {STREAM_LOAD: Handler(self._stream, Cardinality.UNARY_STREAM, LoadRequest, LoadReport)}
 
     def attach(self, call: ServerCall[Any, Any]) -> None:
-        """Count a call, and add the latest report to its trailers. Use it as a guard."""
+        """Count a call, and add the latest load report to the call's trailers.
+
+        The server runs this method before each handler, as one of its guards.
+        """
         self._calls += 1
         self._measure(call.started)
         call.add_trailing_metadata(self._trailers)

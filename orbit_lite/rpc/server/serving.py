@@ -107,14 +107,15 @@ class Server:
     Args:
         handlers: the services to serve.
         config: a `ServerConfig`, or grpclib's `Configuration`.
-        guard: called before each handler. If it raises, the caller gets that error: the handler does not run, and the
-            request is not even decoded. A service's own `__guard__` comes next. If a service has shortcuts, a guard is
-            also called before each shortcut, once for all the calls that the shortcut may answer.
+        guard: a function that checks each call before its handler runs. If it raises, the client gets that error:
+            the handler does not run, and the request is not even decoded. If the service has a `__guard__` method,
+            that is called after `guard`. A service may also offer `__shortcuts__`, fast handlers that answer a
+            batch of requests with equal headers. Before such a handler, the guards run once for the whole batch.
         interceptors: run around every handler. The first is the outermost.
         count: whether to keep statistics of each method, in `stats`.
         tracing: makes a span for each call.
-        utilization: returns how busy the server is, where 1 means fully busy. Pass it if the CPU time does not show
-            the load. It implies `report_load`.
+        utilization: returns how busy the server is, where 1 means fully busy. The server reports this figure to
+            its clients, even without the setting `report_load`. Pass it if the CPU time does not show the load.
         codec: as in grpclib.
         status_details_codec: as in grpclib.
         loop: has no effect, because a server uses the event loop that starts it.
@@ -341,9 +342,11 @@ class Server:
                 loop.call_later(grace, connection.close, "the peer is not allowed any more")
 
     def _evicted(self, stream: Stream) -> None:
-        """Handle a call that was ended to free memory: briefly refuse new calls of its method on its connection.
+        """Handle a call that was ended because the server's memory budget was exceeded.
 
-        Further calls of the same burst would only produce replies that get dropped, while other clients wait.
+        For up to a second, the server refuses new calls of the same method on the same connection. Such calls
+        probably belong to the same burst. Their replies would be dropped too, and computing them would delay other
+        clients.
         """
         head: RequestHead = cast(HeaderBlock, stream.head).memo
         if not self._crowded:
@@ -509,11 +512,14 @@ class Server:
     # ---------------------------------------------------------------- stopping
 
     async def drain(self, grace: Duration) -> DrainResult:
-        """Accept no new calls, let the running ones finish for `grace` seconds, then cancel the rest.
+        """Accept no new calls, let the running calls finish for `grace` seconds, then cancel the rest.
 
-        GOAWAY tells clients to go elsewhere. Calls that still arrive get UNAVAILABLE "draining", marked as not
-        executed; gRPC's own libraries get REFUSED_STREAM. Within the grace, this also waits until the
-        replies have reached their clients. Connections stay open until `close`.
+        The server sends GOAWAY, which tells clients to use another server. A call that arrives nevertheless is
+        refused in a way that shows that it has not run. If the client uses one of the official gRPC libraries, its
+        stream is reset with REFUSED_STREAM. Other clients get the status UNAVAILABLE, with the text "draining".
+
+        If some of `grace` is left, this also waits until the clients have received their replies. The connections
+        stay open until `close`.
         """
         grace = seconds_of(grace, "grace")
         until = asyncio.get_running_loop().time() + grace
@@ -541,7 +547,7 @@ class Server:
         return DrainResult(len(running) - len(late), len(late))
 
     def _service_tasks(self) -> set[asyncio.Task[None]]:
-        """Return the tasks of services that may outlast their calls: see `Servable`."""
+        """Return the background tasks that the services list in `__tasks__`. These may run on after their calls end."""
         return {task for tasks in self._task_lists for task in tasks()}
 
     def _cancel_service_tasks(self) -> set[asyncio.Task[None]]:
@@ -551,7 +557,7 @@ class Server:
         return tasks
 
     def _end_streams(self) -> None:
-        """End all streaming calls, so that a following drain does not wait for them."""
+        """End all streaming calls, so that `drain` does not have to wait for them."""
         streams = [task for task, call in self._calls.items() if not call.method.is_unary]
         self._end_calls(streams)
 

@@ -37,11 +37,12 @@ _PREFIX_SIZE = PREFIX.size
 
 
 class Remainder:
-    """A handler that finishes a call which the fast path has begun but could not answer: it sends the reply or error.
+    """A handler that only sends a reply or an error which the fast path has produced, but could not send itself.
 
     Args:
-        shared: the call that the whole batch has shared. Metadata that was added to it is sent, too.
-        result: the encoded reply, or the error of the guard or the shortcut.
+        shared: the `ServerCall` that the fast path used for all requests of the batch. Any response metadata that
+            was added to it is sent, too.
+        result: the encoded reply, or the exception that a guard or the fast handler has raised.
     """
 
     __slots__ = ("_results", "_shared")
@@ -76,11 +77,13 @@ class Shortcut:
     def take(
         self, connection: Connection, served: ServedMethod, head: RequestHead, run: Run
     ) -> tuple[int, Remainder | None]:
-        """Answer as many requests from the start of a batch as the fast path can.
+        """Answer the requests of a batch in order, and stop at the first request that the fast path cannot finish.
 
         Returns:
-            The number of answered requests, and a handler that finishes the next request. The handler is None unless
-            that request has already run, or a guard has refused it.
+            The number of answered requests, and a handler for the request at which the fast path has stopped. The
+            handler is None if the fast path has not touched that request, so that the method's normal handler can
+            serve it. If the request has already run, or an access check (guard) has refused it, it must not run
+            again. The returned handler then only sends its reply or error.
         """
         stream = Stream(connection, CLOSED)  # it only tells the call who the peer is
         call: ServerCall[bytes, bytes] = ServerCall(stream, served, head, _ignore)
@@ -113,9 +116,10 @@ class Shortcut:
             refusals.append(error)
 
     async def _run(self, request: bytes, outcomes: list[Any]) -> None:
-        """Answer one request, and append the reply or the error to `outcomes`.
+        """Run the fast handler on one request, and append its reply or exception to `outcomes`.
 
-        The task's own result is not used, since it would be lost if the call cancelled its own task.
+        This coroutine runs as a task. It does not simply return the reply, because a handler may cancel its own
+        task, and a cancelled task has no result.
         """
         try:
             outcomes.append(self._answer(request))

@@ -32,7 +32,8 @@ class Upkeep:
     """Enforces a server's limits on the number, the age and the idle time of its connections.
 
     Args:
-        files: how many files the process may open. None means any number.
+        files: the process's limit on open files, or None if it has no limit. If `config` sets no
+            `max_connections`, the limit on connections is derived from this number.
     """
 
     def __init__(self, config: ServerConfig, files: int | None = None) -> None:
@@ -78,12 +79,16 @@ class Upkeep:
         return limit * (1 + AGE_JITTER * (2 * part - 1))
 
     def make_room(self, connections: Iterable[Connection], new: Connection, count: int) -> bool:
-        """Close a connection if there are too many, and return whether one was closed.
+        """If the connection `new` exceeds the server's connection limit, close one connection and return True.
 
-        This closes the connection that has been idle longest, or `new` if none is idle. An anonymous peer never
-        displaces a peer with an identity. An anonymous connection is closed even in the middle of a call if the new
-        peer has an identity, or if its host has more than its share of all connections and more than the new peer's
-        host.
+        The first of these rules that applies chooses the connection:
+
+        1. Close an idle connection: anonymous connections first, and the longest idle first. If the new peer is
+           anonymous, connections of authenticated peers are never closed.
+        2. Close a busy anonymous connection of the host that has the most connections. If the new peer is anonymous
+           too, that host must have more connections than the new peer's host, and more than 1/`SHARE` of the
+           anonymous connections.
+        3. Close `new`.
 
         Args:
             count: the number of `connections`, including `new`.
@@ -117,9 +122,13 @@ def _close_one(connections: Iterable[Connection], new: Connection, reason: str) 
 
 
 def affordable_connections(files: int | None) -> int:
-    """Return how many connections a process can hold if it may open this many files; None = any number.
+    """Return how many connections a server may accept, given how many files its process may open.
 
-    A quarter of the files, and at least 64, stay free for the store, the log and outgoing connections.
+    A quarter of the file descriptors are set aside for the store, the log and outgoing connections. That reserve is
+    at least 64, but never more than half of them.
+
+    Args:
+        files: the process's limit on open files, or None if it has no limit.
     """
     if files is None:
         return MOST_CONNECTIONS

@@ -122,10 +122,11 @@ def run_workers(
 
 
 def _bind(host: str | None, port: int) -> socket.socket:
-    """Bind the workers' port, and return the socket.
+    """Bind the port on which the worker processes will serve, and return the socket.
 
-    Where each worker has a socket of its own, this socket only reserves the port, and does not listen. Elsewhere the
-    workers share it.
+    If the system can spread a port's connections over several sockets (SO_REUSEPORT), each worker listens on a
+    socket of its own. The returned socket then only reserves the port. On other systems the returned socket
+    listens, and all workers accept connections from it.
     """
     try:
         family, _, _, _, address = socket.getaddrinfo(

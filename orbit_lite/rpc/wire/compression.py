@@ -46,9 +46,11 @@ def compress(message: bytes, *, deflate: bool = False) -> bytes | None:
 
 
 def decompress(packed: bytes, max_size: int) -> Iterator[bytes]:
-    """Yield the message in pieces of at most STEP bytes, so that other tasks can run between two pieces.
+    """Decompress a message, and yield it in pieces of at most `STEP` bytes, so that other tasks can run in between.
 
-    Raises ResourceExhausted above max_size, and Internal unless `packed` is one whole stream.
+    Raises:
+        ResourceExhausted: the decompressed message is larger than `max_size` bytes.
+        Internal: `packed` is damaged or truncated, or has extra bytes after the compressed data.
     """
     unpacker = zlib.decompressobj(wbits=_EITHER_BITS)
     source = memoryview(packed)

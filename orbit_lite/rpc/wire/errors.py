@@ -114,7 +114,7 @@ class UnknownError(RpcError):
 
 
 class InvalidArgument(RpcError):
-    """The request is wrong in every state of the system."""
+    """The request itself is invalid, whatever the state of the system."""
 
     code = Status.INVALID_ARGUMENT
     orb_code = "ORB-2003"
@@ -307,7 +307,11 @@ def _blank(raised: type[OrbitError], by_status: type[RpcError], args: tuple[obje
 
 
 def told_to_caller(error: OrbitError) -> tuple[tuple[str, Value], ...]:
-    """Return the trailing metadata that lets the caller rebuild an error: its class code and its special attributes."""
+    """Return the trailing metadata from which a client can raise an error of the same class as `error`.
+
+    It has the `orb_code` that identifies the class, and the error's class-specific attributes (`particulars`). It
+    also has `retryable`, if that differs from the class's default.
+    """
     kind = kind_of(error.orb_code)
     if kind is None or kind is OrbitError or issubclass(kind, RpcError):
         return ()

@@ -63,7 +63,10 @@ class LongMessage:
         return len(self._prefix) + len(self._message)
 
     def cut(self, start: int, stop: int) -> tuple[bytes, memoryview]:
-        """Return the bytes from `start` to `stop` of the prefixed message, as a prefix part and a message part."""
+        """Return the slice `start:stop` of the length prefix followed by the message, without joining the two.
+
+        The result is a pair: the bytes of the slice that lie in the prefix, and those that lie in the message.
+        """
         offset = len(self._prefix)
         return self._prefix[start:stop], self._message[max(0, start - offset) : max(0, stop - offset)]
 
@@ -73,13 +76,17 @@ Framed: TypeAlias = bytes | LongMessage
 
 
 def frame_message(message: bytes, max_size: int, *, packed: bool | str = False, apart: bool = False) -> Framed:
-    """Return the message with its prefix.
+    """Return an encoded message with gRPC's length prefix in front of it.
 
     Args:
-        packed: compress it if that saves something; True = by gzip.
-        apart: return a `LongMessage` above LONG bytes. Otherwise the result is always bytes.
+        packed: whether to compress the message, or the name of the compression. True means gzip. The message stays
+            uncompressed if compression would not make it smaller.
+        apart: return an uncompressed message of more than `LONG` bytes as a `LongMessage`, which saves copying it.
+            Without this flag, the result is always `bytes`.
 
-    Raises ResourceExhausted above max_size bytes. Nothing was sent then, and a retry cannot help.
+    Raises:
+        ResourceExhausted: the message is larger than `max_size` bytes. The error says that the call has not run,
+            and is not retryable.
     """
     if len(message) > max_size:
         raise ResourceExhausted(
@@ -102,12 +109,14 @@ def framer(
     record: Callable[[int], None] | None = None,
     apart: bool = False,
 ) -> Callable[[object], Framed]:
-    """Return a function that encodes a message and adds its length prefix. It raises like `encode` and `frame_message`.
+    """Return a function that encodes a message with `encode`, and adds gRPC's length prefix.
+
+    That function raises the errors of `encode`, and ResourceExhausted for a message above `max_size` bytes.
 
     Args:
-        packed: as for `frame_message`.
-        record: called with the size of each message.
-        apart: as for `frame_message`.
+        packed: whether to compress messages, or the name of the compression. True means gzip.
+        record: called with the encoded size of each message.
+        apart: return a large message as a `LongMessage`, which saves copying it to join it with its prefix.
     """
 
     largest = min(max_size, LONG)
@@ -127,16 +136,18 @@ def framer(
 class MessageReader:
     """Splits the received bytes of a call into gRPC messages.
 
-    `feed` finds all complete uncompressed messages in one loop, and appends them to `ready`. The owner may pop them
-    from the left itself. Any other message (compressed, too large, invalid) stays in place until `next` handles it. For
-    a compressed message, `next` returns the compressed bytes and sets `is_packed`.
+    Pass the bytes to `feed`, which appends all complete uncompressed messages to the deque `ready`. You can get
+    them from `next`, or take them from the left of `ready` yourself. `feed` stops at a message that is compressed,
+    too large or invalid, and leaves it to `next`. For a compressed message, `next` returns the compressed bytes and
+    sets `is_packed`.
 
-    A long message is collected directly in its final buffer. If its pieces and their joined copy existed side by side,
-    the C library would return so much memory after each message that the next message would fault on every page.
+    The pieces of a long message are written directly into one buffer. Joining them at the end would need twice the
+    memory. The C allocator would return so much memory to the system after each message, and the next message would
+    then cause a page fault on every page.
 
     Args:
-        max_size: the largest message in bytes. It is checked before the message's first byte is stored.
-        encoding: the value of grpc-encoding.
+        max_size: the size limit of a message, in bytes. It is checked before the message's first byte is stored.
+        encoding: the value of the header grpc-encoding.
     """
 
     __slots__ = (
@@ -168,10 +179,14 @@ class MessageReader:
         self.ready: deque[bytes] = deque()
 
     def feed(self, data: bytes, begin: int = _PREFIX_SIZE) -> None:
-        """Add received bytes. Call `next` until it returns None before you feed more, so that limits hold.
+        """Add received bytes to the reader.
+
+        Before you feed more bytes, call `next` until it returns None. Only `next` reports a message that is too
+        large, so the reader could otherwise buffer without limit.
 
         Args:
-            begin: where the first prefix in `data` ends. Only `next` passes it, to continue within the same bytes.
+            begin: the offset in `data` just after the first length prefix. Leave it at its default: only `next`
+                passes it, to resume parsing in the middle of `data`.
         """
         pieces, ready, largest = self._pieces, self.ready, self._max_size
         if pieces:

@@ -190,11 +190,13 @@ def trailer_headers(
     """Return the trailers of a response. Never raises.
 
     Args:
-        on_loss: called with the reason whenever metadata or details are left out.
-        head: the response's first headers, if they are sent in the same block.
-        added: further metadata, encoded.
-        limit: the largest header block that the peer accepts. To fit, an error drops its details first, then its
-            text, then its largest metadata. A success keeps all metadata, since its caller would not notice the loss.
+        on_loss: called with the reason whenever metadata or status details are left out.
+        head: the response's initial headers, if they are sent in the same block as the trailers.
+        added: further metadata, already encoded as headers.
+        limit: the size of the largest header block that the peer accepts. If an error's trailers are too large,
+            the status details are dropped first, then the error's text is cut, and then the largest metadata
+            entries are dropped. The metadata of a successful call is never dropped, because the client would see
+            OK and not know that something is missing.
     """
     if reply is OK_REPLY or reply == OK_REPLY:
         return head + OK_TRAILERS + added
@@ -385,9 +387,11 @@ def encoding_of(block: HeaderBlock) -> str:
 
 
 def read_outcome(block: HeaderBlock | None) -> Outcome:
-    """Return how the call ended, from its trailers or from a response that is only headers. Never raises.
+    """Return how a call ended, according to the response's last header block. Never raises.
 
-    None means that the response ended without trailers.
+    Args:
+        block: the response's trailers, or its headers if it consists of nothing else. Pass None if the response
+            ended without trailers. The status is then UNKNOWN.
     """
     if block is None:
         return Outcome(Status.UNKNOWN, "the response ended without grpc-status", (), Metadata())

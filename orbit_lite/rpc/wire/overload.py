@@ -39,5 +39,8 @@ def shed_reply(waited: float) -> StatusReply:
 
 
 def was_shed(error: OrbitError) -> bool:
-    """Return whether the peer itself shed the call, not a server behind it."""
+    """Return whether the server that was called has refused the call because it is overloaded.
+
+    This is False if that server only reports the overload of another server that it has called in turn.
+    """
     return any(name == _QUEUED_METADATA for name, _ in error.metadata)

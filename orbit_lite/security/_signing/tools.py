@@ -64,9 +64,13 @@ def sign(subject: Subject, now: int, issuer: Pair | None = None, *, key: str = "
 
 
 def with_password(key: str, *, before: str = "", after: str = "") -> str:
-    """Return a key decrypted with the password `before`, or encrypted as PKCS #8 with `after`.
+    """Decrypt a PEM private key with the password `before`, or encrypt it as PKCS #8 with the password `after`.
 
-    Give one of the two. A password must be strong by itself. Raises as `sign` does.
+    Pass exactly one of the two passwords. The caller is responsible for choosing a strong password.
+
+    Raises:
+        ConfigurationError: this machine has no signing program or package.
+        IoError: the `openssl` program failed.
     """
     if not can_sign():
         raise ConfigurationError(f"this machine cannot use a passphrase: {SIGNING_ADVICE}")

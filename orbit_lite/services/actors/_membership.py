@@ -35,10 +35,12 @@ _FOR_ALL: Final = frozenset({"/orbit.lite.Diagnosis/Examine", "/orbit.lite.Shard
 
 
 class MembershipTokens:
-    """The membership tokens of all members, as one event loop of a node knows them.
+    """Adds membership tokens to a node's outgoing calls, and checks the tokens of incoming calls.
 
-    It adds tokens to outgoing calls, and checks incoming calls. Call `update` after each change of the members.
-    Members that have just left are still accepted as senders, so that they can finish their transactions.
+    A membership token is a random id that shows that a node belongs to this cluster, and not to a copy of it. Each
+    event loop of a node has one instance of this class. Call `update` after each change of the members.
+
+    Calls from members that have just left are still accepted, so that these members can finish their transactions.
     """
 
     def __init__(self, node_id: NodeId, members: Callable[[], Sequence[NodeView]]) -> None:
@@ -54,9 +56,10 @@ class MembershipTokens:
         self._known: set[str] = set()
 
     def with_token(self, node: NodeInfo) -> NodeInfo:
-        """Return a copy of a member with its membership token among its tags.
+        """Return a copy of a member's `NodeInfo` that has the member's membership token among its tags.
 
-        Shard 0 sends such copies to the other shards, which do not know the Raft group's founding id.
+        In a Raft cluster, the token is the id that the Raft group got when it was founded. Only a node's shard 0
+        knows that id, so it sends such copies to the node's other shards.
         """
         tags = {MEMBERSHIP_TAG: self.founding(), **node.capabilities.tags}
         return replace(node, capabilities=replace(node.capabilities, tags=tags))
@@ -80,10 +83,13 @@ class MembershipTokens:
         return self._by_node.get(node_id) or _token_of_id(node_id)
 
     def metadata_for(self, endpoint: Endpoint, is_new: bool) -> Metadata:
-        """Return the metadata that all calls to an endpoint carry: the receiver's token and this node's tokens.
+        """Return the metadata for calls to an endpoint: the receiver's expected token, and this node's tokens.
+
+        The metadata is empty if no member with a membership token has this address.
 
         Args:
-            is_new: whether this is the first call to the endpoint. `update` may not have seen its member yet.
+            is_new: whether this is the first call to the endpoint. If so, the list of members is read again first,
+                since the endpoint may belong to a member that has just joined.
         """
         if is_new:
             self.update()

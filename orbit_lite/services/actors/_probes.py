@@ -55,7 +55,10 @@ async def describe(pool: ConnectionPool, url: str, timeout: float, about: str = 
 
 
 class Probes:
-    """Asks endpoints which shard they are, in the background. Call `close` at the end."""
+    """Sends probes in the background: requests that ask a node's port which shard of the node listens there.
+
+    Call `close` to cancel the probes that are still running.
+    """
 
     def __init__(self, pool: ConnectionPool) -> None:
         self._pool = pool

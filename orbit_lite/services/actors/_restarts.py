@@ -19,7 +19,10 @@ class _Host(NamedTuple):
 
 
 class Restarts:
-    """The present and recent hosts of actor types. Times are those of the event loop."""
+    """Remembers which actor types each member hosts, and keeps that for a minute after a member has left.
+
+    A member that has just left is probably restarting. The `now` arguments are times of the event loop's clock.
+    """
 
     def __init__(self) -> None:
         self._hosts: dict[NodeId, _Host] = {}
@@ -40,5 +43,8 @@ class Restarts:
                 self._hosts.setdefault(view.node.id, _Host(types, now + _RESTART))
 
     def expects_host(self, actor_type: str, now: float) -> bool:
-        """Return whether a member that runs, drains or has just left hosts a type."""
+        """Return whether some member hosts this actor type, or hosted it within the last minute and may be restarting.
+
+        A member that is draining still counts as a host.
+        """
         return any(now < host.until and actor_type in host.types for host in self._hosts.values())

@@ -33,7 +33,7 @@ _REFRESH_PAUSE = 0.25
 
 
 class Located(NodeResolver, Homes, Protocol):
-    """The subset of the `Directory` protocol that is available in every shard of a node."""
+    """The part of the `Directory` protocol that every shard of a node can use: finding actors, nodes and members."""
 
     @property
     def lease_ends(self) -> float: ...
@@ -105,9 +105,9 @@ class Routes:
         self._sharded = {}
 
     async def _look_for_strangers(self) -> None:
-        """Refresh the list of members whenever an unknown node has called.
+        """Run forever, and reload the list of members whenever a call from an unknown node was refused.
 
-        The caller may be a new member, whose retry then succeeds.
+        That node may be a new member. Once it is in the list, its retry of the call is accepted.
         """
         while await self._has_stranger.wait():
             self._has_stranger.clear()
@@ -116,7 +116,10 @@ class Routes:
             await asyncio.sleep(_REFRESH_PAUSE)
 
     def renew_membership(self) -> None:
-        """Read the membership tokens again, and make all further calls carry them."""
+        """Reload the members' membership tokens, which identify them as nodes of this cluster.
+
+        All further calls through the connection pool carry the new tokens in their metadata.
+        """
         self.membership.update()
         self._pool._renew_metadata()
 
@@ -140,7 +143,10 @@ class Routes:
             await self._directory.next_change()
 
     async def _forget(self, ports: Sequence[ShardPort]) -> None:
-        """Drop endpoints that are no longer used. A node may take new ports at each start, and they would pile up."""
+        """After a delay, remove a node's former shard ports from the connection pool, unless they are in use again.
+
+        A node may choose new ports at each start, so the pool would otherwise keep growing.
+        """
         await asyncio.sleep(_LINGER)
         used = {view.node.url for view in self._directory.members()}
         used.update(port.url for known in self._sharded.values() for port in known.ports)
@@ -159,18 +165,21 @@ class Routes:
     # ------------------------------------------------------------ actors
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
-        """Return the actor's epoch if the actor belongs to this shard, else None. See `Homes`."""
+        """Return the epoch under which this shard may run the actor now, or None if it may not run the actor.
+
+        The epoch is a number that grows each time that the actor is placed on a node.
+        """
         if self._own and shard_of(reference, len(self._own)) != self._index:
             return None
         return self._directory.epoch_of(reference)
 
     def known_home(self, reference: AddressableReference) -> NodeId | None:
-        """Return the actor's shard if it is known without a lookup, else None. See `Homes`."""
+        """Return the id of the shard that hosts an actor, if the directory knows that without a lookup; else None."""
         home = self._directory.known_home(reference)
         return self._narrow(home, reference) if (self._own or self._sharded) and home is not None else home
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        """Ask the directory for the actor's node, and return the shard to call. See `Homes`."""
+        """Ask the directory which node hosts an actor, and return the id of the shard to call on that node."""
         return self._narrow(await self._directory.resolve_addressable(addressable), addressable)
 
     def _narrow(self, home: NodeId, reference: AddressableReference) -> NodeId:
@@ -188,9 +197,10 @@ class Routes:
     # ------------------------------------------------------------ addresses
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the endpoint of a shard. Raises NodeNotFound.
+        """Return the address at which this node can call the shard or node `node_id`. Raises NodeNotFound.
 
-        If the shard's own port is unreachable, return the endpoint of its node's main port.
+        Each shard of a node has a port of its own. If that port is unreachable, return the address of the node's
+        main port instead.
         """
         node, index = split_shard(node_id)
         if self._own and node == self._node_id:
@@ -202,7 +212,10 @@ class Routes:
         return await self._directory.resolve_node(node)
 
     def is_gone(self, node_id: NodeId) -> bool | None:
-        """Return True if a node certainly runs no actors any more, else False. Return None if nodes have no leases."""
+        """Return True if a node has certainly stopped running actors, and False if it may still run some.
+
+        Only the expiry of a node's lease proves that. So this returns None in a cluster whose nodes hold no leases.
+        """
         directory = self._directory
         if directory.lease_ends == math.inf:
             return None
@@ -210,9 +223,11 @@ class Routes:
         return directory.permit() is not None and node_id not in running
 
     def home_for_callers(self, shard: NodeId, endpoint: str) -> tuple[NodeId, str] | None:
-        """Return the id and URL that a reply reports as the actor's home, or None to report no home.
+        """Return the id and URL that a reply gives to the client, so that it can call the actor directly next time.
 
-        For an actor on another node, callers get that node's main port. Each node reports only its own shards' ports.
+        For an actor on this node, that is the actor's shard and the shard's port. For an actor on another node, it
+        is that node and its main port, since only a node itself tells clients about its shards' ports. Return None
+        if the port is not known. The reply then contains no address.
 
         Args:
             shard: the shard that has answered the call.
@@ -228,7 +243,10 @@ class Routes:
         return node, endpoint if known is None else known.url
 
     async def locate(self, shard: NodeId) -> tuple[NodeId, str] | None:
-        """Return the id and URL by which callers reach a shard or node. None if it is this shard, or is not found."""
+        """Return the id and URL that a client should use to call the given shard or node directly.
+
+        Return None if `shard` is the shard that this object runs on, or if its address is not known.
+        """
         try:
             return None if shard == self._shard else self.home_for_callers(shard, await self.resolve_node(shard))
         except OrbitError:

@@ -78,14 +78,15 @@ FLUSH_GRACE = 1.0
 
 
 class OrbitConnectionService(ConnectionServiceBase):
-    """Serves Orbit-RS's actor streams, and routes the invocations of all streams to `handler`.
+    """Serves the bidirectional streams over which Orbit-RS calls actors, and passes each invocation to `handler`.
 
     Args:
         node_id: this node's id, which all answers name as their source.
-        relay: forwards invocations whose route ends at another node.
-        max_concurrent: the limit on concurrent invocations per stream, including those whose answers wait to be sent.
-            It limits memory; mailboxes limit the work. The default is generous, because invocations that wait for
-            each other across nodes hold slots meanwhile.
+        relay: forwards invocations that are addressed to another node.
+        max_concurrent: the limit on concurrent invocations per stream, including those whose answers wait to be
+            sent. It only bounds memory, since the actors' mailboxes already limit the work. The default is high,
+            because an invocation still counts while it waits for a nested call to another node. With a low limit,
+            such invocations could block each other.
         allow: raises AuthenticationError if the caller may not call a method of an actor type.
     """
 
@@ -215,7 +216,14 @@ class _ServerStream:
             await asyncio.gather(*tasks, return_exceptions=True)
 
     async def drain(self, timeout: float, farewell: DrainingError) -> int:
-        """Finish running calls, then end the stream with `farewell`; see OrbitConnectionService.drain."""
+        """Let the running invocations finish for `timeout` seconds, cancel the rest, and end the stream.
+
+        Return how many invocations were cancelled.
+
+        Args:
+            farewell: the error with which the stream ends. If some answers could not be sent, it ends with a
+                NetworkError instead.
+        """
         if self.running:
             await asyncio.wait(self.running, timeout=timeout)
         late = set(self.running)
@@ -261,7 +269,7 @@ class _ServerStream:
             await self._take(message)
 
     async def _reject(self, proto: MessageProto, error: ConversionError) -> None:
-        """Answer a message that was decoded but is invalid; the stream continues."""
+        """Reply with `error` to a message that is valid protobuf, but has invalid content. The stream stays open."""
         log.debug("< message that cannot be read: %s", error)
         try:
             message_id = int64(fields(proto), "message_id")
@@ -339,7 +347,10 @@ class _ServerStream:
         return _decode(answer) if self._has_protos else answer
 
     def _send_in_batch(self, answer: bytes | MessageProto) -> bool:
-        """Buffer an answer for one write with other answers. Return False if the caller must use `_send` instead."""
+        """Add an answer to the write buffer, so that it shares a write with other answers, and return True.
+
+        Return False if that is not possible now. The caller must then await `_send` instead.
+        """
         call = self._stream
         if self._has_protos:
             return False

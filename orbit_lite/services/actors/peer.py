@@ -30,13 +30,17 @@ STREAM = "/orbit.lite.Actors/Stream"
 
 
 class ActorPeer:
-    """A client for the actors of one node. Requests and replies are bytes; see `converters.actors`.
+    """A client that calls the actors of one node. It sends and returns messages that `converters.actors` serializes.
+
+    If the node lacks the service `orbit.lite.Actors`, the client falls back to Orbit-RS's protocol, in which all
+    calls share one bidirectional stream.
 
     Args:
         name: the node's name in errors. None uses the channel's name.
-        source: the caller's node id, if known. Only Orbit-RS's stream carries it.
-        target: the peer's node id, if known. Only Orbit-RS's stream carries it.
-        wrap_arguments: whether to wrap arguments on the stream, as Orbit-RS's actors expect.
+        source: the caller's node id, if known. It is sent only in Orbit-RS's protocol.
+        target: the called node's id, if known. It is sent only in Orbit-RS's protocol.
+        wrap_arguments: whether to wrap the arguments in the form that Orbit-RS's actors expect, when that protocol
+            is used.
     """
 
     def __init__(
@@ -64,7 +68,8 @@ class ActorPeer:
     def limit(self, request: int | None, reply: int | None) -> None:
         """Lower the size limits of requests and replies, in bytes. None leaves a limit as it is.
 
-        The limits do not apply on Orbit-RS's stream, where one oversized call would break all other calls.
+        The limits do not apply to an Orbit-RS node. All calls to such a node share one gRPC stream, so refusing one
+        oversized message would fail all other calls, too.
         """
         if isinstance(self._channel, PooledChannel) and (request, reply) != (None, None):
             self._channel = copy(self._channel)
@@ -98,8 +103,9 @@ class ActorPeer:
     def ask(self, call: bytes, timeout: float, metadata: Metadata | None = None) -> Awaitable[bytes]:
         """Send an InvokeRequest once, and return an awaitable of the InvokeResponse.
 
-        If it fails, the caller must pass the error to `must_resend`. A caller that has its own retry loop uses this
-        instead of `invoke`, to save one coroutine.
+        This is a faster form of `invoke`, for callers that have a retry loop of their own. If the call fails, pass
+        the error to `must_resend`, which tells you whether to send the call again over Orbit-RS's older protocol.
+        `invoke` does that by itself, at the cost of one more coroutine.
         """
         if self._has_stream_only and self._stream.losses == self._losses:
             return self._invoke_by_stream(call, timeout)

@@ -36,10 +36,12 @@ class PeerStreams:
 
     Args:
         node_id: this node's id.
-        resolver: finds the addresses of other nodes. It is asked again and again, to find a node that has moved.
+        resolver: finds the addresses of other nodes. Its answers are cached only briefly, so that a node's change
+            of address is noticed.
         config: the node's settings.
-        name_home: returns the id and URL that a reply reports as the actor's home, given the id and address of the
-            node that has answered.
+        name_home: a reply to a forwarded call tells the client where to call the actor next time. This function
+            gets the id and address of the node that has answered, and returns the id and URL to put into the
+            reply, or None to put in nothing.
     """
 
     @old_calls.peer_streams
@@ -101,7 +103,10 @@ class PeerStreams:
     async def pass_on_stream(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
     ) -> AsyncGenerator[bytes, None]:
-        """Forward a call of a streaming method, and yield the replies. Only the first reply names the actor's home."""
+        """Forward a call of a streaming method to another node, and yield the replies.
+
+        The other node's address is added to the first reply, so that the client learns where the actor runs.
+        """
         endpoint, peer = await self._find(node_id)
         home = self._name_home(node_id, endpoint)
         replies = peer.stream(with_forwards(call, attempts), timeout=timeout, metadata=metadata)
@@ -113,9 +118,11 @@ class PeerStreams:
     async def pass_on(
         self, node_id: NodeId, call: bytes, *, attempts: int, timeout: float, metadata: Metadata | None = None
     ) -> bytes:
-        """Forward an InvokeRequest, and return the InvokeResponse with the address where the actor lives.
+        """Forward an InvokeRequest to another node, and return its InvokeResponse.
 
-        That is the address that has just answered the call, so a peer cannot send callers to a forged one.
+        This adds the other node's address to the response, so that the client can call the actor directly next
+        time. The address is the one that this node has just called, and is not taken from the response. So the
+        other node cannot redirect clients to a forged address.
         """
         recent = self._recent.get(node_id)
         if recent is None or monotonic() >= recent[0]:
@@ -127,7 +134,11 @@ class PeerStreams:
         return reply + field if peer.speaks_actors else reply
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return a node's endpoint, and remember it, so that `forget` also ends other pooled calls to that endpoint."""
+        """Look up a node's address, and return it.
+
+        The address is also remembered. If the node is later reported as gone (`forget`), all calls to that address
+        through the connection pool fail, including calls that were not made through this object.
+        """
         endpoint, _ = await self._find(node_id)
         return endpoint
 
@@ -188,7 +199,13 @@ class PeerStreams:
 
 
 def _context(*, is_critical: bool = False) -> Metadata | None:
-    """Return the metadata for downstream calls: the trace context and the client of the call being served."""
+    """Return the metadata to send with a call to another node, or None if there is nothing to send.
+
+    It is taken from the call that this node is serving: that call's trace context, and the identity of its client.
+
+    Args:
+        is_critical: also add the flag that exempts the call from load shedding.
+    """
     pairs = [(name, value) for name, value in current_metadata().items() if name in _TRACE_CONTEXT]
     pairs += caller_metadata()
     if is_critical:

@@ -130,9 +130,10 @@ class ActorsService(lite.ActorsBase):
             raise for_caller(error)  # noqa: B904  # it is the same error
 
     def _source(self) -> NodeId | None:
-        """Return the node id to record as a call's source, so that a drain does not refuse calls between shards.
+        """Return this node's id if the node is draining, and the current call comes from another of its shards.
 
-        That is this node's id if the node drains and the caller is another of its shards. Otherwise it is None.
+        Otherwise return None. The result is recorded as the call's source. A draining node refuses new calls from
+        outside, but still serves calls whose source is the node itself.
         """
         call = current_call() if self.is_draining else None
         return self.node_id if call is not None and call.peer.host is None else None
@@ -140,9 +141,11 @@ class ActorsService(lite.ActorsBase):
     def _read(self, data: bytes) -> tuple[bytes, InvocationRequest, int]:
         """Decode an InvokeRequest, and check that the caller may make the call. Raises OrbitError.
 
+        If the caller may use only its own workflow runs, the check adds the caller's name to the call's arguments.
+
         Returns:
-            The bytes to forward, the decoded call, and how often it was forwarded. `check_invocation` may rewrite
-            the call, and then the bytes are rewritten, too.
+            The serialized call, for forwarding to another node; the decoded call; and how often the call has been
+            forwarded so far. Both forms of the call include any change that the check has made.
         """
         if self.is_draining and self._source() is None:
             raise DrainingError(f"node {self.node_id} takes no new calls")
@@ -157,7 +160,10 @@ class ActorsService(lite.ActorsBase):
         return self._passage.pass_on(node_id, call, attempts=attempts, timeout=timeout, metadata=_callers_metadata())
 
     async def _fetch(self, call: bytes, node_id: NodeId, attempts: int, timeout: float) -> JsonText:
-        """Forward a call, and wrap the reply in `_Response`, so that `invoke` can tell it from a local result."""
+        """Forward a call to another node, and return that node's encoded InvokeResponse as a `_Response`.
+
+        The type tells `invoke` to send these bytes unchanged, whereas it has to encode the result of a local actor.
+        """
         return _Response(await self._pass_on(call, node_id, attempts, timeout))
 
 
@@ -176,18 +182,20 @@ def for_caller(error: OrbitError) -> OrbitError:
 
 
 def _note_wait(method: str) -> None:
-    """If the current call waits for a workflow run, let a drain end the call instead of waiting for it.
+    """If `method` only waits for the end of a workflow run, flag the current call so that a drain ends it at once.
 
-    The run may be on another node. The caller asks again.
+    A draining server normally lets its calls finish. That is needless here: the run may be on another node, and the
+    client repeats its request.
     """
     if method.endswith("$wait") and (call := current_call()) is not None:
         cast("ServerCall[bytes, bytes]", call._answering())._is_standing = True
 
 
 def _check_spare(request: InvocationRequest, timeout: float | None) -> None:
-    """Raise ClusterError if a client's call claims the extra time that only calls from nodes may have.
+    """Raise ClusterError if a client has sent a call that claims an extended time limit.
 
-    A client could otherwise exceed the node's time limits by pretending that its call comes from a workflow step.
+    Nodes add extra time to the calls of transactions, workflow steps and scheduled calls. Without this check, a
+    client could pass off its call as such a call, and so exceed the node's time limits.
     """
     if timeout and has_spare_time(request, timeout):
         check_node(current_call())
@@ -199,9 +207,11 @@ def _time_left() -> float | None:
 
 
 def _callers_metadata() -> Metadata | None:
-    """Return the metadata to forward with the current call, such as its trace context and its client's identity.
+    """Return the metadata to send when the current call is forwarded to another node.
 
-    Other `orbit-` entries, with which nodes describe themselves, are dropped, except the flag of a critical call.
+    That is the call's own metadata, such as its trace context, plus the identity of its client. Entries whose names
+    begin with `orbit-` are dropped, because they describe only the node that sent them. The exception is the entry
+    that exempts a call from load shedding.
     """
     pairs: tuple[tuple[str, str | bytes], ...] = caller_metadata()
     if given := current_metadata().items():

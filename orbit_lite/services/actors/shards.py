@@ -23,13 +23,15 @@ _INDEXES: Final[Mapping[object, int]] = {str(index): index for index in range(1,
 
 
 class ShardsService(lite.ShardsBase):
-    """Tells a caller which shard answers at this address, and what that shard knows about a node.
+    """Tells a caller which shard answers at this address, and whether a given node is still part of the cluster.
 
     Args:
-        ports: the ports of the node's shards, from shard 1 on.
-        is_gone: returns whether the cluster has replaced a node, or None if this node cannot tell that of any node.
+        ports: the ports of this node's shards, beginning with shard 1. Shard 0 uses the node's main port.
+        is_gone: returns whether a node has certainly stopped running actors. It returns None in a cluster that
+            has no way to know that.
         is_cut_off: returns whether this node has lost its lease, and has not got it back.
-        token_of: returns the membership token that clients send to a node.
+        token_of: returns a node's membership token, which a client sends along with its calls to that node to make
+            sure that it reaches the right cluster.
     """
 
     def __init__(

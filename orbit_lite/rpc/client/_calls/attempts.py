@@ -44,11 +44,13 @@ class RetryRules(NamedTuple):
 
 
 class Attempts(ABC, Generic[C]):
-    """The attempts of one call, each on a channel of type C.
+    """Runs the attempts of one call: picks a channel for each attempt, and retries after a failure.
+
+    The type parameter `C` is the class of these channels.
 
     Args:
-        deadline: for all attempts together, in monotonic seconds, or inf.
-        is_unary: False for a stream, which `attempt_timeout` does not limit.
+        deadline: when all attempts must have ended, in monotonic seconds. Infinite if the call has no deadline.
+        is_unary: whether the call is unary. The setting `attempt_timeout` limits only the attempts of unary calls.
     """
 
     def __init__(self, rules: RetryRules, deadline: float, *, is_unary: bool) -> None:
@@ -85,13 +87,16 @@ class Attempts(ABC, Generic[C]):
     async def run(
         self, attempt: Callable[[C], Awaitable[T]], *, after: OrbitError | None = None, is_whole: bool = True
     ) -> T:
-        """Return the result of the first attempt that raises no OrbitError. Raises the error of the last attempt.
+        """Make attempts until one succeeds, and return its result. If no retry is allowed, raise the last error.
+
+        An attempt fails by raising an OrbitError.
 
         Args:
-            attempt: makes one attempt on the channel that it gets.
-            after: the error of the latest attempt, if that attempt has failed outside of this method.
-            is_whole: False if `attempt` returns once the attempt has begun. When the attempt ends, the caller must then
-                call `succeeded`, or call this method again with the error as `after`.
+            attempt: a function that makes one attempt on the given channel.
+            after: pass an error here if you have made an attempt yourself, and it has failed with that error. This
+                method then starts by deciding whether to retry.
+            is_whole: whether `attempt` runs an attempt to its end. Pass False if it only starts the attempt. You must
+                then report the end yourself: call `succeeded`, or call `run` again with the error as `after`.
         """
         try:
             while True:

@@ -71,25 +71,27 @@ class DrivenCall(ClientCall[bytes, bytes]):
     # ---------------------------------------------------------------- a stream of requests
 
     def send_now(self, message: bytes, *, uses_turn: bool) -> bool:
-        """Send a message if that needs no wait, and return whether it was sent. After False, use `send_message`.
+        """Send a message if that is possible without waiting, and return whether it was sent.
 
-        Raises the same errors as `send_message`.
+        If this returns False, await `send_message` instead. Both methods raise the same errors.
 
         Args:
-            uses_turn: the caller is a task, which must let other tasks run from time to time.
+            uses_turn: pass True if the caller is an asyncio task. This method then returns False after many messages
+                in a row, so that the task has to await, and other tasks can run.
         """
         return self._send_alone(self._frame(message)) if uses_turn else self._send_now(message)
 
     def send_if_room(self, message: bytes) -> bool:
-        """Buffer a message, to be written together with the next message. Return False if it would have to wait.
+        """Add a message to the write buffer and return True, or return False if that is impossible without waiting.
 
-        The caller must have the next message ready.
+        The message is not written at once, so that it can share a write with the next message. Use this only if the
+        next message is ready, since the buffered message would otherwise be delayed.
         """
         return self._send_if_room(message)
 
     @property
     def needs_drain(self) -> bool:
-        """Whether the last message is still buffered, so that the event loop has to run to write it."""
+        """Whether the last message is still in a write buffer. If so, it is sent only while the event loop runs."""
         return self._stream.link.connection.outbox.needs_loop
 
     async def drain(self) -> None:

@@ -10,7 +10,10 @@ import enum
 
 
 class Request(enum.Enum):
-    """How much of the request the caller has sent. After a retry, the new stream sends the same amount again."""
+    """How far the caller has got with sending a call's request: not begun, under way, or finished.
+
+    A retry does not reset this state, because it resends everything that the caller has sent so far.
+    """
 
     #: Nothing. Interceptors may still change the metadata.
     UNSENT = enum.auto()

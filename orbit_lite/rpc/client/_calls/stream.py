@@ -314,7 +314,10 @@ class ClientStream(Generic[R]):
             raise undecodable(error) from error
 
     def _take_ready(self) -> R:
-        """Decode and return the next buffered message, even if the call has failed since the message arrived."""
+        """Decode and return the next buffered reply.
+
+        A reply that arrived before the call failed is still returned.
+        """
         self.link.turns -= 1
         try:
             return self._decode(self._reader.ready.popleft())
@@ -427,7 +430,10 @@ class ClientStream(Generic[R]):
             link.release()
 
     def forget_failure(self) -> None:
-        """Replace the stored error by a fresh Cancelled. The old error's traceback forms a cycle with this stream."""
+        """Replace the stream's stored error by a new Cancelled error, to break a reference cycle.
+
+        The stream refers to the old error, and that error's traceback refers back to the stream.
+        """
         self.failure = self.located(Cancelled("the call is over"))
 
     def start_timer(self) -> None:

@@ -40,7 +40,11 @@ class _ExtendedStream(ClientStream[Any]):
         return head
 
     def read_whole(self) -> None:
-        """Return None to skip the fast path, which would read the headers again and lose the listeners' changes."""
+        """Always return None, so that the caller reads the reply step by step instead of on the fast path.
+
+        grpclib's event listeners may have changed the response's metadata. The fast path would parse the original
+        headers again, and so undo those changes.
+        """
 
     def details_of(self, outcome: Outcome) -> Any:
         if (codec := self._extensions.details_codec) is None or outcome.encoded_details is None:

@@ -18,7 +18,8 @@ class Hedges:
     """Decides when each attempt of one hedged call begins.
 
     Args:
-        attempts_retry: whether each attempt retries by itself. Then no new attempt begins after an attempt has failed.
+        attempts_retry: whether each attempt has a retry loop of its own. If so, a failed attempt has already used
+            up its retries, so no further attempt begins after it.
     """
 
     def __init__(self, rule: Hedging, budget: RetryBudget, *, attempts_retry: bool = False) -> None:

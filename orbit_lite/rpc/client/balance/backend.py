@@ -37,7 +37,7 @@ class Locality(enum.IntEnum):
 
 
 class Backend:
-    """One endpoint of a balancer."""
+    """What a load balancer knows about one endpoint: its readiness, latency, weight and recent failures."""
 
     def __init__(self, link: PoolEndpoint, config: BreakerConfig) -> None:
         self.link = link
@@ -70,16 +70,18 @@ class Backend:
     # ------------------------------------------------------------ latency
 
     def is_slow_beside(self, other: Backend, now: float) -> bool:
-        """Return whether this endpoint's recent calls took more than SLOW times as long as the other endpoint's."""
+        """Return whether this endpoint's recent average latency is more than `SLOW` times that of `other`."""
         return now < self._latency_until and self.latency > SLOW * other.latency > 0 and other._has_succeeded
 
     def note_latency(self, latency: float, now: float, *, is_complete: bool) -> None:
         """Add the duration of a call to the endpoint's average latency.
 
-        A call that later calls have overtaken, such as a long poll, is ignored: it says nothing about the endpoint.
+        A call is ignored if a call that began later has already been recorded. Such a call, for example a long
+        poll, was slow for reasons of its own, and says nothing about the endpoint.
 
         Args:
-            is_complete: False for a failed or cancelled call, which can only raise the average.
+            is_complete: False if the call failed or was cancelled. Its duration then counts only if it is above
+                the average.
         """
         if (start := now - latency) < self._newest_start or (not is_complete and latency <= self.latency):
             return

@@ -136,11 +136,12 @@ class LeastRequest(Policy[B]):
 
     Four things differ from the gRFC:
 
-    - The first candidate is chosen by round robin, so idle endpoints get equal shares.
-    - That candidate is never compared with itself.
-    - Calls that an endpoint has shed count as in flight for a moment longer.
-    - If two endpoints have very different latencies, the shorter expected wait wins. Otherwise a caller with few calls
-      in flight could not notice a slow endpoint.
+    - The first candidate is chosen by round robin instead of at random, so idle endpoints get equal shares.
+    - The further candidates are drawn only from the other endpoints.
+    - A call that an overloaded endpoint has refused still counts as in flight for up to a second.
+    - If two endpoints have very different latencies, the one with the shorter expected wait wins. That wait is the
+      latency times the number of calls in flight, including the new call. Counting calls alone would not reveal a
+      slow endpoint to a caller that has few calls in flight.
     """
 
     def pick(self, is_usable: Callable[[B], bool], now: float) -> B | None:

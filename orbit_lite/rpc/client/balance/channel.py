@@ -153,11 +153,18 @@ class BalancedChannel:
         return member.channel
 
     def eject(self, picked: PooledChannel) -> None:
-        """Avoid this endpoint for a while, because its answers show a problem."""
+        """Prefer other endpoints for a while to the endpoint of `picked`, a channel that `pick` has returned.
+
+        Call this if the endpoint's replies show that it has a problem.
+        """
         self._group.eject(picked.endpoint)
 
     async def close(self) -> None:
-        """Take no more calls. Running calls continue if you have passed a `pool`, and fail otherwise."""
+        """Close the channel, so that it accepts no new calls.
+
+        If the channel has made its own connection pool, the pool is closed too, and running calls fail. If you
+        passed a `pool` to the constructor, it stays open, and running calls continue.
+        """
         await (self.pool if self._owns_pool else self._group).close()
 
     async def __aenter__(self) -> Self:

@@ -78,7 +78,11 @@ class Course(Attempts[PooledChannel]):
         return self._in_span(work) if self.plan.is_traced and moment() is not None else work
 
     async def _hedge(self, rule: Hedging, attempt: Callable[[PooledChannel], Awaitable[T]]) -> T:
-        """Run a hedged call, and return its result. Its attempts overlap, so they need no time limits of their own."""
+        """Run a hedged call, and return its result.
+
+        Only the call's deadline limits each attempt. A slow attempt need not be cut short, because the next attempt
+        begins without waiting for it.
+        """
 
         async def once(number: int) -> T:
             self.plan.group.counts["hedges"] += number > 0

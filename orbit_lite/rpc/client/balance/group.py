@@ -85,7 +85,11 @@ class EndpointGroup:
     # ------------------------------------------------------------ picking
 
     def pick_now(self, now: float, tried: Container[Member] = ()) -> Member | None:
-        """Pick the endpoint for a call without waiting. If the result is None or not ready, pass it to `wait`."""
+        """Pick an endpoint for a call without waiting, or return None if no endpoint is usable.
+
+        The endpoint may not be connected yet. Unless you get an endpoint that `is_ready`, pass the result to the
+        method `wait`, which waits for a ready endpoint.
+        """
         while self._unstarted:
             self._follow(self._unstarted.pop())
         if now >= self._sweep_at:
@@ -100,12 +104,14 @@ class EndpointGroup:
     async def wait(
         self, member: Member | None, deadline: float, tried: Container[Member] = (), *, for_ready: bool = False
     ) -> Member:
-        """Wait for an endpoint that is ready, and return it. Raises ConnectError and DeadlineExceeded.
+        """Wait until an endpoint is ready for a call, and return it. Raises ConnectError and DeadlineExceeded.
 
-        If all ready endpoints refuse calls, this returns one of them, so that the call fails with the reason.
+        Endpoints may be connected and still refuse calls, for example because their circuit breakers are open. If
+        only such endpoints are left, this returns one of them, unless `for_ready` is set. The call then fails
+        there, with an error that names the reason.
 
         Args:
-            member: the result of `pick_now`.
+            member: the endpoint that `pick_now` has returned, or None.
             deadline: in monotonic seconds.
             for_ready: keep waiting even if all endpoints have failed.
         """
@@ -132,13 +138,17 @@ class EndpointGroup:
         return member
 
     def _is_pending(self, since: float) -> bool:
-        """Return whether an endpoint may still become ready, because a resolver or a dial has not finished."""
+        """Return whether an endpoint may still become ready, because a resolver or a dial has not finished.
+
+        Args:
+            since: when the call began to wait. A dial does not count if its endpoint has failed after that time.
+        """
         if any(source.found is None and not source.problem for source in self._sources):
             return True
         return any(member.is_pending(since) for member in self.members.values())
 
     def problems(self) -> str:
-        """Return an error text that lists why no endpoint takes calls."""
+        """Return the text of the error "no endpoint is ready", with the problems of the resolvers and endpoints."""
         problems = [source.problem for source in self._sources if source.problem]
         for endpoint, one in self.members.items():
             problems.append(

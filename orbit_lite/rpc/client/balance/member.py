@@ -66,7 +66,11 @@ class Member(Backend):
     # ------------------------------------------------------------ connection and health
 
     def is_pending(self, since: float) -> bool:
-        """Return whether the endpoint is still being connected, and has not failed after the time `since`."""
+        """Return whether the endpoint may still become ready, so that a call should keep waiting for it.
+
+        That is so while a dial is running, unless the endpoint has failed after the time `since`. It is also so
+        while the endpoint is connected, and its first health report is outstanding.
+        """
         if self._dialling is not None:
             return self.failed_at < since
         return bool(self._watches) and not self.is_ready and not self.problem
@@ -116,9 +120,10 @@ class Member(Backend):
         self._group.wake()
 
     def connection_left(self) -> None:
-        """Handle the end of a connection: cancel the health and load streams, for which a draining server would wait.
+        """Handle the loss of a connection to this endpoint. The next call that picks the endpoint dials it again.
 
-        The next call that wants the endpoint dials it again.
+        This cancels the streams that watch the endpoint's health and load. They never end by themselves, so they
+        would hold up a server that waits for its calls before it shuts down.
         """
         self.disconnected()
         while self._watches:

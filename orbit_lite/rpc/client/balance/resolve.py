@@ -93,7 +93,7 @@ class Source:
         return self._resolver is None
 
     def refresh(self) -> None:
-        """Ask for an early poll of the resolver."""
+        """Have the resolver look up the endpoints again soon, before its regular interval has passed."""
         self._is_stale.set()
 
     async def follow(self, changed: Callable[[], None], *, interval: float, timeout: float) -> None:

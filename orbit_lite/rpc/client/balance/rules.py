@@ -32,12 +32,15 @@ class Weighting(NamedTuple):
 
 
 class Criterion(NamedTuple):
-    """One test that finds outliers: by success rate, or by failure percentage.
+    """The settings of one test that finds failing endpoints (outliers), as in gRFC A50.
+
+    The success-rate test compares each endpoint with the others. The failure-percentage test uses a fixed limit.
 
     Attributes:
-        threshold: thousandths of a standard deviation for the success rate, percent for the failure percentage.
-        request_volume: the fewest calls in an interval for which an endpoint is tested.
-        minimum_hosts: the fewest endpoints with that many calls for which the test runs.
+        threshold: in the success-rate test, how far an endpoint may fall below the mean, in thousandths of a
+            standard deviation. In the failure-percentage test, the percentage of its calls that may fail.
+        request_volume: an endpoint is tested only if it had at least this many calls in the last interval.
+        minimum_hosts: the test runs only if at least this many endpoints had `request_volume` calls.
         enforcement: the probability, in percent, that an outlier is ejected.
     """
 
