@@ -65,9 +65,10 @@ def check_node(call: CallContext | None) -> None:
 def check_invocation(request: InvocationRequest, allow: AllowCall | None) -> InvocationRequest:
     """Check that the current caller may make an actor call, and return the request to run. Raises OrbitError if not.
 
-    If the caller may use only the workflow runs that it has launched, the request is rewritten, because only the actor
-    knows who has launched a run. The run's id becomes the pair of that id and the caller's name, which the actor
-    checks. Release 0.2.0 refuses such an id.
+    Some callers may use only the workflow runs that they have launched themselves. That cannot be checked here, because
+    only the actor knows who has launched a run. So this function rewrites the request of such a caller: it replaces the
+    run's id, the first argument, with the pair `[id, caller's name]`. The actor then checks the name. A node of release
+    0.2.0 does not know such pairs, and refuses the call.
     """
     if is_internal(request):
         check_node(current_call())

@@ -32,7 +32,7 @@ LIST_LIMIT = 100
 
 
 class ServingStatus(enum.IntEnum):
-    """Health of a service, with the numbers of both protocols."""
+    """The health of a service. `grpc.health.v1` and Orbit-RS's health protocol both use these numbers."""
 
     UNKNOWN = 0
     SERVING = 1
@@ -146,7 +146,7 @@ class HealthWatch:
         self._has_ended = False
 
     def push(self, status: ServingStatus) -> None:
-        """Add a change for the watcher."""
+        """Queue a new status for this watch to yield. If `BACKLOG` statuses are still unread, drop them first."""
         if len(self._pending) >= self.BACKLOG:
             self._pending.clear()
         self._pending.append(status)

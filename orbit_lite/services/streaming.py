@@ -10,7 +10,7 @@ __all__ = ["ClosingService", "ReplyStream"]
 
 
 class ReplyStream(Protocol):
-    """The part of a server's call object that answers: grpclib's shape, which `orbit_lite.rpc` has too."""
+    """An object through which a server sends the replies of a call. grpclib and `orbit_lite.rpc` both fit it."""
 
     async def send_message(self, message: Any, /) -> None:
         """Send one reply; wait as long as the client's flow control is full."""
@@ -18,9 +18,11 @@ class ReplyStream(Protocol):
 
 
 class ClosingService(ServiceBase):
-    """Base of services whose streaming methods hold resources: it closes the method's generator whatever ends the call.
+    """A base for services whose streaming methods hold resources. It closes a method's generator however the call ends.
 
-    betterproto's own loop abandons the generator when sending fails or is cancelled. Its `finally` then runs only when
-    the garbage collector finds it, which can be much later on PyPy. List this class before a base of betterproto's
-    generator; those of `orbit-lite generate` do the same by themselves.
+    Without this class, betterproto abandons the generator when sending fails or is cancelled. The generator's `finally`
+    then runs only when the garbage collector finds it, which can be much later on PyPy.
+
+    If betterproto's compiler has generated the service's base class, list this class before that base. Base classes
+    from `orbit-lite generate` close the generators by themselves.
     """

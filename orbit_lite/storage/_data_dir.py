@@ -26,13 +26,13 @@ def raft_directory(data_dir: Path) -> Path:
 
 
 def store_folders(data_dir: Path) -> tuple[Path, Path]:
-    """Return the folders of the log and of the records. Each may be on a disk of its own."""
+    """Return the folder of the Raft log, and the folder of the saved actors. They may be on different disks."""
     return raft_directory(data_dir), data_dir / "actors"
 
 
 @dataclass(frozen=True, slots=True)
 class KeptName:
-    """The identity that a node saves in its data folder, in NAME_FILE.
+    """A node's id and membership, as the node saves them in the file `NAME_FILE` of its data folder.
 
     Attributes:
         is_member: Whether the node is a member of a cluster.

@@ -30,12 +30,12 @@ FROM (SELECT * FROM entries WHERE idx BETWEEN ? AND ? ORDER BY idx)
 
 
 class Packed(NamedTuple):
-    """Log entries as one query has returned them, not yet parsed or checked.
+    """Consecutive log entries in the raw form in which one SQL query returns them. `unpack` parses and checks them.
 
     Attributes:
-        before: The checksum of the entry before them.
-        rows: The entries as one text, separated by commas.
-        indices: Their indices in the log.
+        before: The checksum of the log entry that precedes the first of these entries.
+        rows: One text with all the entries, which are separated by commas.
+        indices: The log indices of the entries.
     """
 
     before: bytes
@@ -44,14 +44,20 @@ class Packed(NamedTuple):
 
 
 def keep_before(transaction: Transaction, index: int) -> None:
-    """Record that the entries before `index` are kept only for other members, and need not be loaded."""
+    """Record that the log entries before `index` need not be loaded when the store is opened.
+
+    A snapshot covers these entries. They stay on disk only because other members still lack them.
+    """
     connection = transaction.connection
     connection.execute("CREATE TABLE IF NOT EXISTS kept (id INTEGER PRIMARY KEY, before_idx INTEGER NOT NULL)")
     connection.execute("INSERT OR REPLACE INTO kept VALUES (1, ?)", (index,))
 
 
 def first_loaded(connection: sqlite3.Connection, state: State) -> int:
-    """Return the index of the first entry to load. Earlier entries are kept only for other members."""
+    """Return the index of the first log entry to load when the store is opened.
+
+    A snapshot covers all earlier entries. Those that are still on disk stay there only because other members lack them.
+    """
     first = state.base + 1
     if state.snapshot is None or not connection.execute("SELECT 1 FROM sqlite_master WHERE name = 'kept'").fetchall():
         return first
@@ -62,11 +68,13 @@ def first_loaded(connection: sqlite3.Connection, state: State) -> int:
 
 
 def read(connection: sqlite3.Connection, state: State, first: int, last: int, max_bytes: int) -> Packed:
-    """Read log entries from `first` towards `last`, up to about `max_bytes`, but at least two entries.
+    """Read the log entries from `first` to `last`, but stop early once they reach about `max_bytes`.
+
+    At least two entries are read, whatever the limits.
 
     Raises:
-        LookupError: The entries were dropped.
-        Damaged: The entry before them is missing.
+        LookupError: The entry `first` was already dropped from the log.
+        Damaged: The entry before `first`, whose checksum is needed to check the others, is missing.
     """
     if first <= state.base:
         raise LookupError(f"entry {first} was dropped")
@@ -93,7 +101,10 @@ def unpack(packed: Packed) -> list[LogEntry]:
 
 
 def drop_some(transaction: Transaction, before: int) -> None:
-    """Drop the oldest entries before an index, up to the limits of one transaction."""
+    """Delete the oldest log entries whose index is below `before`.
+
+    One call deletes only a limited number of entries and bytes, so some of these entries may remain.
+    """
     first = transaction.state.base + 1
     limit = min(before - 1, first + _MAX_DROPPED_ENTRIES)
     last, size = _fitting(transaction.connection, first, limit, _MAX_DROPPED_BYTES)

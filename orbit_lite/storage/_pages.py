@@ -110,11 +110,12 @@ class PageFile:
         return self._walk(self.roots.get(name, 0), set(), 0)
 
     def all_rows(self, name: str, shape: tuple[type | tuple[type, ...], ...]) -> Iterator[Row | None]:
-        """Yield a table's rows whose values have the types in `shape`, and None wherever some may be missing.
+        """Yield a table's rows whose values have the types in `shape`. Yield None at each place where rows may be lost.
 
-        If a page is lost, so are the links to its children. So after a gap, this also yields the rows of this shape
-        from all pages that are in use and belong to no tree. Only a checksum can tell that such a row is from this
-        table.
+        A table is a tree of pages. When a page is damaged, its children may be intact, but nothing links to them any
+        more. So if any rows may be lost, this method finally searches all pages that are in use but belong to no tree,
+        and yields their rows of this shape, too. Such a row may come from another table. Only a checksum in the row can
+        tell.
         """
         has_gap = False
         for row in self.rows(name):
@@ -211,7 +212,10 @@ class PageFile:
         return [(0, None), *(part for cell in cells for part in (cell, (0, None)))]
 
     def _cell(self, page: bytes, kind: int, at: int) -> tuple[int, Row | None, int]:
-        """Return the child page and the row of a cell, and where it ends."""
+        """Parse the cell at offset `at` of a B-tree page. Return its child page, its row, and the offset of its end.
+
+        The child page is 0 if the cell has none. The row is empty if the cell has none, and None if it cannot be read.
+        """
         child = 0
         if kind in (_INDEX_INTERIOR, _TABLE_INTERIOR):
             child = int.from_bytes(page[at : at + 4])

@@ -114,7 +114,11 @@ def _read_snapshot(file: PageFile, held: Held, log: SalvagedLog) -> None:
 
 
 def _rows_past(folder: Path, number: int) -> Iterator[EntryRow]:
-    """Yield the entries of the tail file's writes after write `number`, even if a write between them is lost."""
+    """Yield the log entries of each write in the tail file whose write number is above `number`.
+
+    The tail file holds recent writes that are not in the database yet. A lost write does not end the search: the
+    entries of later writes are yielded, too.
+    """
     for body, rows in unchecked_writes(folder / TAIL):
         with suppress(Damaged, TypeError):  # a damaged state may hold any type
             if load_state(body).number > number:

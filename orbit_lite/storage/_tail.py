@@ -77,9 +77,9 @@ def _in_blocks(size: int) -> int:
 
 
 class Tail:
-    """The open tail file, to which writes are appended before they reach the database.
+    """The open tail file, to which a Raft store appends its writes before it moves them into the database.
 
-    It accepts no write until `wipe` has run. Every method raises OSError.
+    Call `wipe` first: until then, `add` refuses every write. Every method may raise OSError.
     """
 
     def __init__(self, path: Path, rows: list[EntryRow]) -> None:
@@ -113,7 +113,10 @@ class Tail:
         self.rows, self.used = [], 0
 
     def wipe(self) -> None:
-        """Overwrite all stale frames. That also allocates the blocks, so that no later write changes the size."""
+        """Fill the whole file with zeros, which erases the writes that were left in it.
+
+        This also allocates the file's disk blocks, so that no later write changes the file's size.
+        """
         for at in range(0, _BYTES, _BLOCK):  # Linux would cache one large write as one piece, and sync all of it
             self._write(at, bytes(_BLOCK))
         self.sync()

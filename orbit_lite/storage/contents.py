@@ -25,9 +25,10 @@ _BEFORE_ALL = -(1 << 63)
 
 
 def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
-    """Check and return everything in a Raft store, except the old entries that it keeps only for other members.
+    """Check the content of a Raft store against its checksums, and return it. Raises StoreCorrupt, StoreFailed.
 
-    Raises StoreCorrupt, StoreFailed.
+    The store may keep old log entries that its snapshot covers, only because other members still lack them. Those
+    entries are neither checked nor returned.
     """
     with reading(folder):
         entries = tuple(_entries(connection, state))

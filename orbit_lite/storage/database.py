@@ -353,9 +353,10 @@ class Database:
                 transaction.state = state
 
     def _note(self, state: State, digest: bytes) -> None:
-        """Make a newly durable state the store's current state, and write its number to the high-water mark.
+        """Adopt a state that has just become durable, and record the number of its write in the high-water mark.
 
-        `settle` syncs the high-water mark later.
+        The high-water mark is a separate file with the number of the store's last write. It is only written here.
+        `settle` syncs it later.
         """
         self._is_settled = False
         self._mark.note(state.number, state.store_id, digest)
@@ -376,10 +377,13 @@ class Database:
 
     @contextmanager
     def transaction(self, **changes: Any) -> Iterator[Transaction]:
-        """Open a transaction that commits durably when the block ends. Call `settle` next.
+        """Open a transaction that commits durably when the block ends. Call `settle` afterwards, to finish the write.
 
-        An exception in the block rolls the transaction back. After a failure of the disk or of SQLite, all further
-        writes are refused: nobody knows what a failed sync has written, and a second sync may succeed without writing.
+        An exception in the block rolls the transaction back.
+
+        After a failure of the disk or of SQLite, the store refuses all further writes. Trying again would not be safe:
+        it is unknown which data a failed sync has written, and a second sync may report success without writing the
+        rest.
 
         Args:
             changes: New values for fields of the store's `state`.

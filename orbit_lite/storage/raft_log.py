@@ -125,9 +125,10 @@ class SqliteLogStore:
         create_store(Path(directory), stored, ())
 
     def _begin_incarnation(self) -> None:
-        """Begin a new incarnation: durably count this opening, so that peers can recognize an older copy of the store.
+        """Durably add one to the count of how often the store was opened. Each opening is called an incarnation.
 
-        A copy that was made earlier will get the same number or a smaller one.
+        Peers remember the count, so that they can recognize an older copy of the store. When such a copy is opened, its
+        count is at most the count that this opening has already used.
         """
         if (before := self._database.state.lives) is None:
             return
@@ -138,14 +139,18 @@ class SqliteLogStore:
 
     @property
     def _is_of_first_release(self) -> bool:
-        """Whether release f0ac31c wrote the store, and may still run on other members: see `first_release`."""
+        """Whether the store still has the format of the first release (f0ac31c).
+
+        The store keeps that format while other members may still run that release. See the module `first_release`.
+        """
         return self._database.state.lives is None
 
     def _leave_first_release(self) -> None:
         """Upgrade the store's format, so that the first release (f0ac31c) refuses it.
 
-        The new format counts each opening of the store as an incarnation. Counting begins only with the next opening,
-        because the peers know the present incarnation without a number.
+        The new format counts how often the store is opened, and peers learn that count as part of the store's name. The
+        count begins only with the next opening, because the peers already know the open store by a name without a
+        count.
         """
         with self._database.transaction() as transaction:
             transaction.connection.execute("PRAGMA user_version=2").fetchall()
@@ -279,9 +284,9 @@ class SqliteLogStore:
         return self._database.state.base + 1
 
     def _write_snapshot_keeping(self, meta: SnapshotMeta, *, first_index: int) -> None:
-        """Make the newly written snapshot current, but keep the entries before `first_index` for other members.
+        """Like `write_snapshot`, but leave the entries before `first_index` on disk, because other members lack them.
 
-        This and the next three methods implement `KeepingStore`.
+        This method and the next three implement `KeepingStore`.
         """
         self._put_draft(meta, first_index, _kept.keep_before)
 
@@ -314,7 +319,10 @@ class SqliteLogStore:
         return (pages - unused_pages) * page_size, unused_pages * page_size
 
     def _vacuum(self) -> str:
-        """Remove all traces of dropped entries and snapshots. Return what prevented it, or "". Raises StoreFailed."""
+        """Rewrite the database file, so that no bytes of dropped entries and snapshots remain in it.
+
+        Return "" on success, or else why the file could not be rewritten. Raises StoreFailed.
+        """
         return self._database._vacuum()
 
     def remember_peer(self, node_id: NodeId, store_id: str | None) -> None:

@@ -41,19 +41,19 @@ _MARGIN: Final = 1 << 20
 
 @dataclass(frozen=True, slots=True)
 class RecoveryReport:
-    """What an unsafe recovery of a Raft store would do, or has done.
+    """Describes an unsafe recovery, which turns one node's Raft store into the beginning of a new cluster.
 
     Attributes:
-        before: The hard state that the store had.
+        before: The term, vote and commit index that the store had.
         last_index: The index of the stored log's last entry.
         last_term: The term of that entry.
-        assumed: The indices that were not known to be committed, and count as committed now.
+        assumed: The indices of the entries that were not known to be committed. The recovery treats them as committed.
         former: The old membership, or None if it is unknown.
         configuration: The new membership.
         term: The term of the entry that puts the new membership in force.
         index: The index of that entry.
         left_out: The former members that are not in the new membership.
-        is_done: False for a dry run.
+        is_done: Whether the store was changed. False for a dry run, which only reports what a recovery would do.
     """
 
     before: HardState
@@ -114,11 +114,12 @@ def recover_unsafe(
 def recover_store(
     folder: Path, configuration: Configuration, commands: Sequence[LiteCommand] | None, *, dry_run: bool
 ) -> RecoveryReport:
-    """Turn a store into the beginning of a new cluster with one voter; see `recover_unsafe`.
+    """Turn a Raft store into the beginning of a new cluster with one voter; see `recover_unsafe`.
 
     Args:
-        commands: The new cluster's first entries. A caller that passes a sequence has checked the cluster id itself.
-            With None, the id must differ from the old cluster's.
+        commands: Commands to append to the log as the new cluster's first entries. With None, this function refuses a
+            `configuration` that has the old cluster's id. With a sequence, even an empty one, it skips that check, and
+            the caller must have checked the id.
     """
     if len(configuration.voters) != 1:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it must have one voter, this node")
@@ -162,9 +163,12 @@ def _plan(
 
 
 def _begin(transaction: Transaction, stored: Stored, begin: Stored) -> None:
-    """Replace a Raft store's content, `stored`, with `begin`, the initial content of a new cluster.
+    """Rewrite a Raft store so that it holds the initial content of a new cluster.
 
-    The two differ only in their memberships and at the end of the log.
+    Args:
+        stored: The store's present content.
+        begin: The new content. Its log and snapshot may differ from those of `stored` only in the memberships that they
+            record, and in the entries at the end of the log.
     """
     state = transaction.state
     if state.incoming is not None:

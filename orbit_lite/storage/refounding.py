@@ -28,13 +28,16 @@ def latest_configuration(snapshot: SnapshotMeta | None, entries: Iterable[LogEnt
 
 
 def begun_anew(stored: Stored, configuration: Configuration, commands: Iterable[LiteCommand] = ()) -> Stored:
-    """Return a store's content, rewritten as the beginning of a new cluster with this membership.
+    """Return a Raft store's content, rewritten as the beginning of a new cluster whose members are `configuration`.
 
-    Old memberships become entries without effect. A new last entry puts the new membership in force, one term above all
-    known terms. Everything counts as committed. Votes, incoming snapshots and term jumps are left out.
+    Each old entry that changed the membership is replaced by an entry without effect. A new last entry puts
+    `configuration` in force. Its term is one above all known terms. All entries count as committed.
+
+    The node's vote and any partly received snapshot are dropped. Terms that have jumped further ahead than elections
+    could explain are lowered; see `with_credible_terms`.
 
     Args:
-        commands: Further commands, which are appended before that last entry.
+        commands: Further commands, which are appended before the new last entry.
 
     Raises:
         ConfigurationError: The configuration has no voter.
@@ -61,9 +64,13 @@ def _without_membership(entry: LogEntry) -> LogEntry:
 
 
 def with_credible_terms(stored: Stored) -> Stored:
-    """Return the same entries and snapshot, with terms renumbered so that none leaps ahead. The hard state stays.
+    """Return a store's content, with implausibly high terms in its entries and its snapshot renumbered.
 
-    Use it only to begin a new cluster: other nodes of the old one have the same entries with the old terms.
+    A term that is more than `MOST_TERMS_AHEAD` above the previous term is lowered to follow that term directly. Later
+    terms are lowered by the same amount. `stored.hard_state` is not changed.
+
+    Use the result only to begin a new cluster. It no longer matches the logs of the old cluster's other nodes, which
+    have the same entries with the old terms.
     """
     snapshot, entries = stored.snapshot, stored.entries
     terms = {entry.term for entry in entries} | ({snapshot.term} if snapshot is not None else set())

@@ -71,16 +71,18 @@ class Held:
 
 
 class State(NamedTuple):
-    """Everything about a Raft store except its entries and the bytes of its snapshots. A tuple is quick to copy.
+    """Everything about a Raft store except its entries and the bytes of its snapshots.
+
+    Each write makes a changed copy of the state. It is a NamedTuple because tuples are quick to copy.
 
     Attributes:
         number: The number of the write that stored this state.
         base: The index before the first entry.
-        base_checksum: The checksum with which the chain of entries begins.
+        base_checksum: The checksum at `base`. Each entry's checksum builds on the previous one, beginning with this.
         last: The index of the last entry, or `base` if there is none.
-        next_number: The next free number for a snapshot.
-        lives: The number of incarnations, which is how often the store was opened for writing. None while release
-            f0ac31c, which does not count them, may use the store.
+        next_number: The number under which the next snapshot's bytes will be stored.
+        lives: How often the store was opened for writing (its incarnations). None as long as the store has the format
+            of the first release, f0ac31c, which does not count them.
     """
 
     number: int

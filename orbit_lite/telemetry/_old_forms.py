@@ -28,7 +28,7 @@ def method_stats(
 
 
 def duration(seconds: float | None) -> float:
-    """Return the value for a deprecated call `Histogram.record(seconds=...)`, and warn about that call."""
+    """Warn that `Histogram.record(seconds=...)` is deprecated, and return the number to record: at least 0."""
     if seconds is None:
         raise TypeError("record() needs a number")
     warn("Histogram.record(seconds=)", "pass the number by position")

@@ -14,7 +14,11 @@ from orbit_lite.telemetry.logs import LIBRARY_LOGGER, configure_logging, enable_
 
 
 class NodeLogging:
-    """Writes the node's log to stderr. Call `settle` once the application has loaded. Raises ConfigurationError."""
+    """Sets up logging so that a node's log is written to stderr.
+
+    Create it before the user's application is loaded, and call `settle` afterwards to finish the setup. Raises
+    ConfigurationError for an unknown level or format.
+    """
 
     def __init__(self, level: str, format: str) -> None:
         root = logging.getLogger()

@@ -43,7 +43,10 @@ class _ShortStack(StackSummary):
 
 
 def traceback_text(error: BaseException, limit: int = MAX_TRACEBACK) -> str:
-    """Return the traceback of an exception and its causes, without the library's frames that lead to the user's."""
+    """Return the traceback of an exception and its causes, shortened to at most `limit` characters.
+
+    Each stack begins at its first frame outside orbit-lite: the library's frames before it are left out.
+    """
     try:
         return _shortened(TracebackException.from_exception(error, lookup_lines=False, compact=True), limit)
     except Exception:  # noqa: BLE001  # a user's exception may raise on any access, and its failure must still be saved

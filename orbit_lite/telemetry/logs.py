@@ -445,10 +445,10 @@ def configure_logging(level: str = "info", format: str = "auto", stream: TextIO 
 
 
 def change_level(level: str) -> None:
-    """Change the log level: of the whole program if it has called `configure_logging`, and else of this library only.
+    """Change the log level while the program runs. Raises ConfigurationError for an unknown level.
 
-    A logger whose level the program has changed since then keeps that level. Raises ConfigurationError for an unknown
-    level.
+    If the program has called `configure_logging`, this changes the level of the whole program, except for loggers whose
+    level the program has set itself since that call. Otherwise it changes only the level of this library's logger.
     """
     number = _level(level)
     if _handler in logging.getLogger().handlers:

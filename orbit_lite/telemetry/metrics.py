@@ -76,10 +76,10 @@ HistogramData = tuple[int, float, float, Mapping[int, int]]
 
 
 class Histogram:
-    """Non-negative numbers, such as durations in seconds, counted in buckets.
+    """Counts non-negative numbers, such as durations in seconds, in buckets. Use it from one thread only.
 
-    `record` only buffers a number. They are sorted into the buckets 500 at a time, which takes a quarter of the time.
-    Use it in one thread.
+    `record` only appends a number to a buffer. The buffered numbers are sorted into the buckets 500 at a time, which is
+    four times as fast as sorting in each number by itself.
     """
 
     __slots__ = ("_buckets", "_counts", "_largest", "_total", "new")
@@ -136,7 +136,10 @@ class Histogram:
         return both
 
     def cumulative(self) -> Iterator[tuple[float, int]]:
-        """Yield each bound that monitoring systems get, with how many numbers did not exceed it."""
+        """Yield (upper bound, count of the numbers up to that bound) for each bucket that is exported.
+
+        Only the bounds in `Buckets.shown` are exported to monitoring systems.
+        """
         seen = list(accumulate(self.counts))
         for bound in self._buckets.shown:
             yield bound, seen[bisect_left(self.bounds, bound)]
@@ -204,7 +207,11 @@ class Sample:
         return f"{self.name}{{{labels}}}" if labels else self.name
 
     def numbers(self) -> Iterator[Sample]:
-        """Yield the sample as plain numbers: a histogram becomes a summary, whose quantile 1 is the largest value."""
+        """Yield this sample as samples whose values are plain numbers.
+
+        A counter or gauge is yielded unchanged. A histogram becomes a Prometheus summary: its quantiles 0.5, 0.9, 0.99
+        and 1 (the largest value), its sum, and its count.
+        """
         if not isinstance(self.value, Histogram):
             yield self
             return

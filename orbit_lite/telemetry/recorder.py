@@ -63,7 +63,11 @@ class Recorder(Listener):
         self._events.append(Event(time.time(), *self.position(), quote(text, _LONGEST)))
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Keep a log line, without its traceback. Repeated ones are counted, so that they leave room for others."""
+        """Record a log line as an event, without its traceback.
+
+        Frequent repeats of a line are recorded only as a count, so that they do not push other events out of the
+        recorder.
+        """
         is_told = record.name == "orbit_lite.raft" and record.levelno == logging.INFO  # consensus notes its changes
         if record.levelno > logging.DEBUG and not is_told:
             passes = self._repeats.filter(record)

@@ -132,9 +132,11 @@ def untraced() -> Iterator[None]:
 
 
 def joint(name: str, moments: Sequence[Moment]) -> AbstractContextManager[Any]:
-    """Run the block in a span that several traces share: a child in the first one, with links to the others.
+    """Run the block in one span, for work that is done on behalf of several traces.
 
-    If `moments` is empty, run the block without a span.
+    Args:
+        moments: an OpenTelemetry context from each trace. The new span is a child of the first context's span, and has
+            links to the spans of the other contexts. If there are none, the block runs without a span.
     """
     if not moments:
         return _NOTHING

@@ -317,7 +317,10 @@ class InvocationStream:
                 await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _write(self, stream: Any, message_type: type) -> OrbitError:
-        """Send the queue, as fast as answers and flow control allow, until sending fails or the stream is closed."""
+        """Send the queued calls in order, until sending fails or the stream is closed. Return the error that says why.
+
+        Sending pauses while `max_in_flight` calls are unanswered, and while gRPC's flow control has no room.
+        """
         while True:
             while not self._queue or len(self._pending) >= self._max_in_flight:
                 if self._is_closed:
@@ -426,7 +429,10 @@ class InvocationStream:
 
 
 class _LargeStream(InvocationStream):
-    """The stream of one request that may be too large for Orbit-RS."""
+    """A separate stream for a single request above 4 MiB, the most that an Orbit-RS server reads.
+
+    If the peer ends the stream because of the request's size, only this request fails.
+    """
 
     def _lost(self, call: _Call, error: OrbitError) -> OrbitError:
         lost = super()._lost(call, error)

@@ -40,9 +40,10 @@ class Joining:
     """Asks to join the cluster, again and again, until the leader has confirmed this node's name and address.
 
     Attributes:
-        contacts: addresses to ask, besides the members that the store knows.
+        contacts: addresses to ask, besides those of the members that this node's Raft store lists.
         settled: called in a thread once this node is a member.
-        on_founding: called when `founding` has changed.
+        on_founding: called when a contact has reported a new value for `founding`. That is the founding id, which
+            distinguishes the cluster from other clusters with the same name.
     """
 
     consensus: RaftConsensus
@@ -66,7 +67,7 @@ class Joining:
         self._tasks.spawn(self._run(address), "join")
 
     async def close(self) -> None:
-        """Stop asking."""
+        """Cancel the background task that asks to join the cluster."""
         await self._tasks.cancel()
 
     async def _run(self, address: str) -> None:
@@ -125,13 +126,17 @@ class Joining:
         return ""
 
     async def _ask_all(self, claim: Claim, *, as_leader: bool) -> str:
-        """Ask each contact in turn, the leader first, until one confirms. Return the reasons if none does.
+        """Ask each contact in turn to let this node join, the leader first, until a contact confirms the request.
 
-        A contact that takes this node for the leader only checks the address, and leaves it to this node to record it.
-        So its answer counts only if this node asked as the leader.
+        A contact may believe that this node is the leader. It then only checks this node's address, and expects this
+        node to record the address in the log. So such a confirmation counts only if `as_leader` is true.
 
-        Raises JoinRefused when no contact is left that could let this node in. One refusal is not enough, because it
-        may come from a contact that is not a member.
+        Returns:
+            "" if the request is confirmed, or else the reasons why it is not.
+
+        Raises:
+            JoinRefused: a contact has refused this node, and no other contact could still let it in. One refusal alone
+                is not enough, because it may come from a contact that is not a member.
         """
         reasons: dict[str, str] = {}
         refusal: JoinRefused | None = None
@@ -209,7 +214,9 @@ class Joining:
 def _reason(error: OrbitError, *, is_newcomer: bool) -> str:
     """Return the text that explains why a contact did not answer a request to join.
 
-    Only a newcomer is advised to found a cluster: a member that did so would split its cluster.
+    If the contact lacks the service for joining, the text may advise starting the contact with `--new-cluster`. It does
+    so only if this node is a newcomer, which has never been a member. If this node already has a cluster, following
+    that advice would split the cluster.
     """
     if error.code is not Status.UNIMPLEMENTED:
         return error.message

@@ -45,9 +45,10 @@ async def unless_silent(answer: Awaitable[R], connection: Connection, timeout: f
 
 
 async def with_signs(replies: AsyncIterator[R], connection: Connection, sign: R) -> AsyncGenerator[R, None]:
-    """Yield the replies of a call, and `sign` every few seconds while the bytes of a long reply are still arriving.
+    """Yield the replies of a streaming call, with signs of progress in between.
 
-    The call must be the only one on its connection.
+    While the bytes of a long reply are still arriving, the placeholder `sign` is yielded every few seconds. Progress is
+    measured on the whole connection, so the call must be the only one on its connection.
     """
 
     async def receive() -> R | None:

@@ -28,12 +28,14 @@ T = TypeVar("T")
 class RaftMemberReport:
     """The status of one member of a Raft cluster, as one node reports it.
 
-    Only the leader knows more than the id, address and vote. On other nodes, the other fields are empty or zero.
+    Only the leader fills in all fields. Other nodes report `node_id`, `address` and `voter`, and leave the other fields
+    empty or zero.
 
     Attributes:
         silence: seconds since the member's last answer.
         why_no_vote: why a learner is not a voter, although the cluster needs another voter.
-        stall: seconds for which the member has answered heartbeats but accepted no entries. 0 until that is overdue.
+        stall: seconds for which the member has answered heartbeats but accepted none of the entries that it lacks. It
+            is 0 until that has lasted so long that the leader counts the member as stalled.
     """
 
     node_id: NodeId
@@ -51,10 +53,10 @@ class RaftReport:
     """The status of one node's Raft consensus at one moment.
 
     Attributes:
-        failure: why the node no longer takes part in consensus.
-        fault: what a peer did wrong.
-        metrics: the node's counts since its start, by the names of their Prometheus time series.
-        waits: why the node does not take part yet, or applies no entries yet.
+        failure: why the node no longer takes part in consensus, or "".
+        fault: describes how a peer has broken a safety rule of Raft, or "".
+        metrics: the node's counts since its start. Each key is a Prometheus metric's name, with its labels.
+        waits: why the node does not take part in consensus yet, or applies no entries yet; otherwise "".
     """
 
     node_id: NodeId
@@ -82,7 +84,11 @@ class _MemberConverter(Converter[RaftMemberReport, lite.RaftMember]):
 
 
 class _ReportConverter(Converter[RaftReport, lite.GetRaftStatusResponse]):
-    """Reads a `RaftReport` on the client. The server builds the message by hand, to send sample labels separately."""
+    """Converts a status response to a `RaftReport`, on the client.
+
+    The server does not use this converter. It builds the response by hand, because it sends the name and the labels of
+    each metric as separate fields.
+    """
 
     node_id = Field(form=NODE)
     leader = Field("leader_id", NODE_OR_NONE)
@@ -105,12 +111,13 @@ class RaftAdminService(ClosingService, lite.RaftAdminBase):
     Args:
         allow_remote: whether callers on other machines may change the cluster and copy its data.
         backup: yields the bytes of a backup file, in pieces of at most 1 MiB. None if this node makes no backups.
-        add: replaces `RaftConsensus.add_node`, which does not check which node answers at an address.
+        add: adds a node to the cluster. The default is `RaftConsensus.add_node`, which does not check which node
+            answers at the address.
         removed: called with each node that was removed.
-        addresses: returns the addresses at which this node reaches its peers. At first, the log has no address for a
-            founder.
+        addresses: returns the addresses at which this node reaches its peers. The status needs them because, in a new
+            cluster, the log does not have the addresses of the founding members yet.
         erase: takes a snapshot, and removes deleted data from the node's files. Returns what prevented that, or "".
-        resume: ends the pause that follows a restore. Returns whether there was such a pause.
+        resume: ends the pause in which a cluster starts after a backup was restored. Returns whether it was paused.
     """
 
     def __init__(

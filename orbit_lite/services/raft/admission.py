@@ -44,8 +44,8 @@ class Claim:
     """What a node says about itself when it asks to join.
 
     Attributes:
-        store: identifies the node's Raft store and its incarnation; see `store_name`.
-        founding: the founding id of the node's cluster; see `founding_id`.
+        store: identifies the node's Raft store, and the current start (incarnation) of that store; see `store_name`.
+        founding: the id that distinguishes the node's cluster from others with the same name; see `founding_id`.
         was_member: whether the node has been a member of the cluster before.
         address: where other nodes can reach the node.
     """
@@ -65,7 +65,7 @@ class Verdict:
     Attributes:
         is_settled: whether the request is complete, so that the node need not ask again.
         waits: why the request is not complete yet.
-        founding: the founding id of the member's cluster.
+        founding: the id that distinguishes the member's cluster from others with the same name; see `founding_id`.
         leader: the node to ask next, if the leader is known.
     """
 
@@ -212,10 +212,14 @@ class JoinHandler:
     # ------------------------------------------------------------ other members
 
     async def _redirect(self, claim: Claim) -> Verdict:
-        """Answer a request to join on a member that does not lead, by naming the leader.
+        """Answer a request to join on a member that does not lead. Usually the answer only names the leader.
 
-        If there is no leader, record the new address of a member that has moved: its vote may be needed. The leader
-        itself may ask, too, so that other members check its new address before it announces that address.
+        There are two special cases:
+
+        - No leader is known, and the caller is a member that has moved. Its new address is then checked and recorded
+          here, because the cluster may need its vote to elect a leader.
+        - The caller is the leader itself. It asks so that another member checks its new address before it announces
+          that address. The answer confirms the request if the leader can be reached there.
         """
         verdict = self._verdict()
         if verdict.leader == claim.node_id:

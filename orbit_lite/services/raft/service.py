@@ -56,7 +56,8 @@ def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_
 class _Gate:
     """Admits Raft requests only from members of the cluster, and only if they name their true sender.
 
-    `guard` checks the metadata before a request is decoded; `ask` and `check` also check the sender in the request.
+    A caller identifies itself in the call's metadata. `guard` checks that identity before the request is decoded. `ask`
+    and `check` run after decoding, and also check that the request names the same node as its sender.
     """
 
     def __init__(self, node: RaftConsensus, *, require_identity: bool) -> None:
@@ -76,7 +77,10 @@ class _Gate:
         return await self.node.handle(request, transfer=transfer)
 
     def guard(self, call: CallContext) -> None:
-        """Refuse a non-member's call, unless it only asks for this node's id. Raises ClusterMismatch, WipedNode."""
+        """Raise ClusterMismatch or WipedNode unless the caller is a member of the cluster.
+
+        `Identify`, which only asks who this node is, is open to every caller.
+        """
         if not self._require_identity or call.method == IDENTIFY:
             return
         try:
@@ -113,9 +117,10 @@ class _Gate:
         return sender
 
     def noted(self, call: CallContext) -> tuple[NodeId, str]:
-        """Check the caller of a stream without waiting, and return its node id and the name of its Raft store.
+        """Check the caller of a stream, and return its node id and the name of its Raft store.
 
-        Raises OrbitError if `check` would refuse the caller, or would first have to save the name of its store.
+        This is a variant of `check` that never waits. It raises OrbitError if `check` would refuse the caller. It also
+        raises if a member's store name is new to this node, because saving the name would mean waiting for the disk.
         """
         sender, store = self._introduced(call)
         if sender not in self.node.store.peers() and not self.node.core.is_member(sender):
@@ -191,7 +196,11 @@ class _PeerService(ClosingService, lite.RaftPeerBase):
         return for_both_servers(mapping, self._gate.guard, Identity.of_certificate)
 
     async def _serve(self, call: ServerCall[bytes, bytes]) -> None:
-        """Serve a stream. A caller may lose its place in the cluster meanwhile, so each request is checked."""
+        """Answer each Raft request that arrives on a stream.
+
+        The caller is checked again for each request, because it may be removed from the cluster while its stream is
+        open.
+        """
         if not isinstance(call, ServerCall):
             raise Unimplemented("grpclib's server carries only protobuf: make a call for each request")
         call.may_be_left = call._is_standing = True

@@ -14,7 +14,10 @@ from orbit_lite.errors import AuthenticationError, Status, quote
 
 
 class Ids:
-    """The ids under which one caller's transaction is saved.
+    """Derives the ids under which a transaction is saved from the id that its caller has chosen.
+
+    A caller with unlimited rights keeps its id unchanged. A caller with limited rights gets two derived ids: one that
+    all callers with the same rights share, and one that belongs to this caller alone.
 
     Args:
         id: the id that the caller has chosen.
@@ -23,7 +26,7 @@ class Ids:
 
     Attributes:
         saved: the ids under which the transaction commits.
-        own: the id that is derived from the caller's name, or "" if the caller has no name.
+        own: the id that belongs to this caller alone, or "" if the caller has no name.
     """
 
     def __init__(self, id: str, caller: str, rights: str) -> None:
@@ -35,9 +38,12 @@ class Ids:
         return f"{self._id[:64]}~{sha256(ascii((self._id, scope)).encode()).hexdigest()[:32]}"
 
     async def committed(self, transactions: Transactions) -> str | None:
-        """Return the id under which a client's transaction has committed, or None if no commit is known.
+        """Return the derived id under which this caller's transaction has committed, or None if no commit is known.
 
-        Raises OrbitError.
+        Raises:
+            AuthenticationError: the caller's rights are limited, and a transaction has committed under the unchanged
+                id. That transaction may belong to a caller with other rights.
+            OrbitError: the lookup has failed.
         """
         for id in (self.own, self.saved[0]) if self.own else ():
             if await transactions.recall(id):

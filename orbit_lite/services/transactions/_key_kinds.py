@@ -30,7 +30,10 @@ _MOST_WARNINGS = 1_000
 
 
 def kinds_metadata(targets: Sequence[AddressableReference], message: TransactionMessage) -> dict[str, bytes]:
-    """Return the metadata for a request with these targets and this message."""
+    """Return gRPC metadata that lists the key kind (string, integer, ...) of each actor that a request names.
+
+    The request itself carries keys only as text. It names the `targets`, and the actors within `message`.
+    """
     return {KINDS_METADATA: _pack([actor.key.kind for actor in (*targets, *_actors_in(message))])}
 
 
@@ -64,13 +67,21 @@ class KindReader:
         self._warned: set[str] = set()
 
     def assumed(self, addressable_type: str) -> KeyKind:
-        """Return the kind as which a type's keys are first decoded: the declared kind, or else string."""
+        """Return the kind (string, integer, ...) to assume for an actor type's keys before the metadata is read.
+
+        That is the kind that the type declares, or string if it declares none.
+        """
         return self._declared(addressable_type) or KeyKind.STRING
 
     def restore(
         self, targets: Sequence[AddressableReference], message: TransactionMessage
     ) -> tuple[Sequence[AddressableReference], TransactionMessage]:
-        """Return the current request's targets and message with the sender's kinds. Raises ConversionError."""
+        """Return the targets and the message of the current request, with each actor's key in its original kind.
+
+        The request carries keys only as text. An orbit-lite sender lists their kinds (string, integer, ...) in the
+        call's metadata. Without that list, the arguments are returned unchanged. Raises ConversionError if the list
+        does not fit the keys.
+        """
         packed = current_metadata().get(KINDS_METADATA)
         if not isinstance(packed, bytes):
             for target in targets:

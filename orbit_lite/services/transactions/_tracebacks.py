@@ -26,9 +26,10 @@ _MAX_TRAILERS: Final = 12_000
 
 
 class RemoteTraceback(BaseException):
-    """The cause of an error from another node, with that node's traceback as its notes.
+    """Carries the traceback of an error that another node has raised. It is set as that error's `__cause__`.
 
-    It is not an `Exception`, so that a workflow's code never receives it.
+    The traceback's text is in `__notes__`. This class derives from BaseException, not from Exception, so that it is
+    never handed to a workflow's code.
     """
 
     __module__ = "orbit_lite"
@@ -37,7 +38,7 @@ class RemoteTraceback(BaseException):
 def add_traceback(error: OrbitError, call_id: str) -> None:
     """Put a failed method's traceback into the metadata of its error, if a workflow step has caused the call.
 
-    The error must be meant for another node.
+    Call this only for an error that is sent to another node, because clients must not get the traceback.
     """
     if not (HAS_GZIP and isinstance(error, InvocationFailed)) or error.__cause__ is None or not origin_of(call_id):
         return
@@ -50,7 +51,10 @@ def add_traceback(error: OrbitError, call_id: str) -> None:
 
 
 def take_traceback(error: OrbitError) -> None:
-    """Make the traceback in another node's error, if any, the cause of that error."""
+    """Move the traceback that another node has sent in an error's metadata to the error's `__cause__`.
+
+    Do nothing if the metadata has no traceback.
+    """
     packed = dict(error.metadata).get(_METADATA)
     if not isinstance(packed, bytes):
         return

@@ -84,9 +84,9 @@ class _Client:
         self._ends[number] = max(end, self._ends.get(number, 0.0))
 
     def silent(self) -> list[int]:
-        """Return the numbers of the attempts that have been idle too long, and must be rolled back.
+        """Return the numbers of this client's transaction attempts that have been idle too long.
 
-        Their actors are locked, and the client may have forgotten them.
+        These attempts must be rolled back: the client may have forgotten them, and they keep their actors locked.
         """
         now = asyncio.get_running_loop().time()
         self._ends = {number: end for number, end in self._ends.items() if number in self.runs}
@@ -99,9 +99,10 @@ class _Client:
 
 
 class _TellingAborts(AbstractContextManager[object, None]):
-    """Adds metadata to a `TransactionAborted` which tells the caller that nothing has changed.
+    """A context manager that adds "nothing has changed" to the metadata of a `TransactionAborted` from its block.
 
-    From the gRPC status alone, the caller would conclude that the request may have taken effect.
+    Without that metadata, the remote caller would see only the gRPC status, and would conclude that its request may
+    have taken effect.
     """
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -110,11 +111,12 @@ class _TellingAborts(AbstractContextManager[object, None]):
 
 
 class TransactionsService(ClosingService, lite.TransactionsBase):
-    """Dispatches client requests to the node's transactions.
+    """The gRPC service through which clients run transactions that this node coordinates.
 
     Args:
         allow: raises AuthenticationError if the caller may not call a method of an actor type.
-        locate: returns the id and URL by which clients reach another node or shard, or None.
+        locate: takes the id of another node, or of a shard (one process of a node). Returns the id and URL by which
+            clients reach it, or None.
         caller: returns the name and rights of the current caller; see `Ids`. None makes all callers anonymous.
     """
 
@@ -158,7 +160,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
     # ------------------------------------------------------------ attempts
 
     async def attend(self, attend_request: lite.AttendRequest) -> AsyncGenerator[lite.AttendResponse, None]:
-        """Coordinate a client's attempts until it leaves, then roll back those still open."""
+        """Hold open the stream that keeps a client registered for transactions on this node.
+
+        The stream's one reply has the number by which the client identifies itself in later requests. When the stream
+        ends, the client's open transaction attempts are rolled back.
+        """
         self._refuse_if_draining()
         name = secrets.randbits(63)
         client = self._clients[name] = _Client(name)
@@ -268,7 +274,11 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             raise
 
     async def nest(self, nest_request: lite.NestRequest) -> lite.TransactionOutcome:
-        """Begin or end a nested transaction within an attempt of a client, or of an actor on another node."""
+        """Begin a nested transaction, or end it if the request has a result.
+
+        The enclosing transaction is one that this node coordinates. Its function runs in a client, or in an actor on
+        another node.
+        """
         state = fields(nest_request)
         with _TellingAborts():
             if uint64(state, "client"):
@@ -308,7 +318,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         return lite.TransactionOutcome(outcome.is_committed, outcome.result)
 
     async def roll_back(self, roll_back_request: lite.RollBackRequest) -> lite.RollBackResponse:
-        """Undo what an attempt has done."""
+        """Undo the changes of one attempt of a client's transaction, and end the attempt."""
         with _TellingAborts():
             client, number = self._client(roll_back_request.client), roll_back_request.number
             try:

@@ -62,9 +62,13 @@ class DeduplicationWindow:
         await self.join(key, partial(self._run, key, handle))
 
     async def join(self, key: Hashable, handle: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Wait for the handler of this key, and start it unless it runs. Cancelling this does not cancel the handler.
+        """Start `handle()` in a task, unless the task for this key is still running. Then wait for the task to end.
 
-        Raises the handler's error, and OverloadedError if too many handlers are abandoned.
+        Cancelling this call does not cancel the task.
+
+        Raises:
+            OverloadedError: too many tasks are still running although all their callers have stopped waiting.
+            Exception: the error that the task has raised.
         """
         task = self._running.get(key)
         if task is not None:

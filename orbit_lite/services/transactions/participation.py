@@ -67,7 +67,7 @@ class TransactionPeerService(lite.TransactionPeerBase):
         check_node(call.context)  # the answers contain actor state
 
     async def take_part(self, transacted_call: lite.TransactedCall) -> lite.TransactedResult:
-        """Call an actor of this node for a transaction."""
+        """Call an actor of this node as part of a transaction that another node coordinates, and return the result."""
         deadline = current_deadline()
         timeout = None if deadline is None else deadline.remaining()
         request, forwards = TransactedCallConverter.from_proto(transacted_call)
@@ -115,9 +115,9 @@ class TransactionPeerService(lite.TransactionPeerBase):
 
 
 def _check_reader(call: lite.TransactedCall, answers: Sequence[object]) -> None:
-    """Abort a transaction, without a retry, if the calling node runs a release that would lose some of its changes.
+    """Abort a transaction if the calling node is too old to understand the changes in this node's answer.
 
-    Such an older release does not know changes of collections and indexes.
+    Older releases know no changes of collections and indexes, and would lose such changes. The abort is not retryable.
     """
     for held in () if call.reads_rows else answers:
         if isinstance(held, Held) and (change := held.change) is not None and (change.spaces or change.index_keys):
@@ -205,15 +205,23 @@ class TransactionPeers:
         return TransactedResultConverter.from_proto(reply)
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
-        """Tell an attempt's coordinator that a nested transaction begins or, with a `result`, that it ends."""
+        """Tell the coordinator of `attempt` that a nested transaction begins or ends within that attempt.
+
+        Args:
+            attempt: the current attempt of the enclosing transaction.
+            transaction: the id of the nested transaction.
+            result: None when the nested transaction begins, and its result when it ends.
+        """
         context = TransactionContextConverter.to_proto(attempt)
         request = build(lite.NestRequest, transaction=context, id=transaction, result=result or "")
         return await ask_to_nest(await self._coordinator(attempt), request)
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """Return an attempt's state from its coordinator, or None if the coordinator does not know the attempt.
+        """Ask the coordinator of a transaction's attempt for its state. Return None if the attempt is unknown there.
 
-        With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
+        Args:
+            wound: whether the coordinator should first abort the attempt. It does not abort an attempt whose commit it
+                has already proposed to the log.
         """
         stub = await self._peer(attempt.coordinator)
         context = TransactionContextConverter.to_proto(attempt)
@@ -236,13 +244,13 @@ class TransactionPeers:
         return optional(fields(reply), "circle", TrailConverter.from_proto)
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        """Release an attempt's locks on the node `home`. Return whether the attempt has held them throughout."""
+        """Release the locks of a transaction's attempt on the node `home`. Return False if they were already lost."""
         stub = await self._peer(home)
         reply = await stub.release(TransactionContextConverter.to_proto(attempt), timeout=_PATIENCE)
         return flag(fields(reply), "was_held")
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """Have the node `home` apply an attempt's committed changes to its actors."""
+        """Send the changes of a committed transaction to the node `home`, which applies them to the actors it hosts."""
         protos = [change_to_proto(change, actor_to_text(change.actor)) for change in changes]
         request = build(lite.FinishRequest, transaction=TransactionContextConverter.to_proto(attempt), changes=protos)
         await (await self._peer(home)).finish(request, timeout=_PATIENCE)

@@ -86,7 +86,10 @@ class BroadcastResult:
 
     @property
     def failed(self) -> tuple[Delivery, ...]:
-        """Deliveries that were refused, or may have been; `error.executed` tells them apart."""
+        """The deliveries that ended with an error.
+
+        `error.executed` says whether the message was surely refused, or may have been handled anyway.
+        """
         return tuple(delivery for delivery in self.deliveries if not delivery.is_delivered)
 
     @property
@@ -284,7 +287,10 @@ def _remaining_ms() -> int:
 
 
 def _refusal(text: str, endpoint: str, method: str) -> OrbitError:
-    """Return the peer's refusal as an error of its kind, since the kind says whether to send the message again."""
+    """Turn the text with which a peer has refused a message into an error of the class that the text describes.
+
+    The class matters because it decides whether the message is sent again.
+    """
     error = from_description(text, peer=endpoint, method=method)
     error.message = f"Transaction message failed: {error.message or 'no reason given'}"
     error.args = (error.message,)
@@ -292,7 +298,10 @@ def _refusal(text: str, endpoint: str, method: str) -> OrbitError:
 
 
 def _raise_timeout(deliveries: Sequence[Delivery]) -> None:
-    """Raise the error of a target that the node did not serve in time, so that the pool retries the broadcast."""
+    """If a delivery of a broadcast has failed with a retryable timeout, raise that error.
+
+    The connection pool sees the raised error, and sends the broadcast again.
+    """
     for delivery in deliveries:
         if isinstance(delivery.error, TimeoutError) and delivery.error.retryable:
             raise delivery.error
@@ -301,11 +310,15 @@ def _raise_timeout(deliveries: Sequence[Delivery]) -> None:
 def _attribute(
     node: NodeId, targets: Sequence[AddressableReference], answer: BroadcastMessageResponse, endpoint: str
 ) -> list[Delivery]:
-    """Return the outcome for each target. The answer has only counts and lines of text.
+    """Work out from a node's answer to a broadcast which targets have failed, and return a Delivery for each target.
 
-    orbit-lite's lines begin with `Type:key: `; Orbit-RS writes any text. If the lines do not explain all failures, each
-    target without a line is in doubt. So are targets that look the same as text (`A:b` + `c`, `A` + `b:c`) if only some
-    of them failed.
+    The answer has only the numbers of successes and failures, and lines of error text. orbit-lite begins each line with
+    the target, as `Type:key: `. Orbit-RS writes any text. So the outcome of a target is unknown in two cases, and its
+    error then says that the message may have been handled:
+
+    - No line names the target, and the lines that name targets do not account for all failures.
+    - Several targets have the same text, and only some of them have failed. For example, the type `A:b` with the key
+      `c` and the type `A` with the key `b:c` are both written as `A:b:c`.
     """
     named: dict[str, list[AddressableReference]] = {}
     for target in targets:

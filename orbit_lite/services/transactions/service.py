@@ -83,10 +83,12 @@ class OrbitTransactionService(TransactionServiceBase):
 
     Args:
         node_id: this node's id.
-        key_kinds: returns the kind of an actor type's keys, which the messages lack. By default, or if it returns None,
-            a key has the kind that an orbit-lite sender names. From other senders it is a string.
-        admit: raises AuthenticationError if the caller may not send a message as that sender.
-        window_size: the number of answers that are remembered for repeated messages.
+        key_kinds: returns the kind (string, integer, ...) of an actor type's keys, which the messages carry only as
+            text. By default, or if it returns None, the kind comes from the metadata that an orbit-lite sender adds. A
+            key from any other sender is then a string.
+        admit: gets the sender that a message names, and the message. Raises AuthenticationError if the caller may not
+            send the message in that sender's name.
+        window_size: how many answers are remembered, so that a repeated message gets the same answer.
         window_age: seconds for which an answer is remembered.
     """
 
@@ -119,19 +121,20 @@ class OrbitTransactionService(TransactionServiceBase):
         """Dispatch messages for all unregistered actor types to `handler`. None refuses such messages.
 
         Args:
-            remembers: whether the handler recognises repeated messages itself. It then gets every repeat, except of a
-                message that it is still handling.
+            remembers: whether the handler recognises repeated messages itself. If so, the service passes repeats to the
+                handler instead of giving a remembered answer. Only a repeat that arrives while the handler is still
+                working on the same message is not passed to it, and waits for that answer.
         """
         self._default = handler
         self._default_remembers = remembers
 
     @property
     def duplicates(self) -> int:
-        """Repeated messages that got the first one's answer."""
+        """The number of repeated messages that were not handled again, but got the original message's answer."""
         return self._window.duplicates
 
     def __tasks__(self) -> list[asyncio.Task[None]]:
-        """Return the running handlers, which end with the server: see `Servable`."""
+        """Return the tasks that are handling messages. The server cancels them when it stops; see `Servable`."""
         return self._window.tasks
 
     # ------------------------------------------------------------ the four methods
@@ -257,9 +260,12 @@ async def for_each(items: Iterable[_Item], work: Callable[[_Item], Awaitable[_Re
 def _identity(message: TransactionMessage, target: AddressableReference, sender: NodeId) -> bytes:
     """Return a digest that two messages share only if one repeats the other.
 
-    Answers to the coordinator are compared by their content, because each participant on a node answers for itself, and
-    a participant that could not commit at first acknowledges again later. We keep a digest, because peers choose the
-    length of the content, and we remember it for minutes.
+    Besides its target and sender, most messages are identified by their transaction and kind. Votes and
+    acknowledgements are identified by their whole content, because one node may send several for the same transaction:
+    each participant on the node answers for itself, and a participant that could not commit at first acknowledges again
+    later.
+
+    The result is a digest because it stays in memory for minutes, and a peer could make the content very long.
     """
     what = message if isinstance(message, Vote | Acknowledge) else (message.transaction_id, message.kind)
     return hashlib.blake2b(repr((what, target, sender)).encode(), digest_size=20).digest()
