@@ -14,14 +14,15 @@ from orbit_lite._runtime.program import next_program
 def deployed(
     before: ActorRegistry, actors: Iterable[type], *, without: Container[str] = (), has_new_setup: bool = False
 ) -> ActorRegistry:
-    """Return a registry in which these classes replace those of the same types. Raises ConfigurationError.
+    """Return a copy of the registry `before` as it is after a deploy of `actors`. Raises ConfigurationError.
 
-    Each new class gets the old class's constructor arguments, as far as it accepts them. If any class is passed,
-    open workflow runs see a new version of the program.
+    Each class in `actors` replaces the old class of the same actor type, and gets those of the old class's constructor
+    arguments that it accepts. If `actors` is not empty, the registry also gets a new program digest, so that unfinished
+    workflow runs notice that the code has changed.
 
     Args:
-        without: the names of old types to leave out.
-        has_new_setup: open runs see a new version of the program even if no class is passed.
+        without: the names of old actor types to leave out.
+        has_new_setup: whether to change the program digest even if `actors` is empty.
     """
     after = ActorRegistry()
     types = {hosted.name: hosted for hosted in map(before.get, before.types) if hosted is not None}

@@ -30,7 +30,10 @@ class NewThreads:
         self._working_since: dict[threading.Thread, float] = {}
 
     def do_work(self) -> bool:
-        """Return whether any watched thread is running, or will continue without being woken."""
+        """Return whether any watched thread is still working.
+
+        A thread counts as working unless it waits without a time limit for something else to wake it.
+        """
         new = (one for one in threading.enumerate() if one not in self._ignored)
         if not (threads := [one for one in new if not one.daemon or _is_anyios(one)]):
             return False
@@ -49,9 +52,10 @@ def _is_anyios(thread: threading.Thread) -> bool:
 
 
 def _rests(frame: FrameType | None, frames: Iterable[FrameType]) -> bool:
-    """Return whether a thread waits without a time limit, and nobody has woken it yet. Python has no API for this.
+    """Return whether the thread whose current frame is `frame` waits without a time limit, and has not been woken yet.
 
-    Where Python's insides are not as expected, the thread counts as working, so that virtual time waits for it.
+    Python has no API for this, so the function inspects private details of the standard library. If they are not as
+    expected, it returns False. The thread then counts as working, and the virtual clock waits for it.
     """
     with suppress(KeyError, AttributeError, TypeError):
         return frame is not None and _waits(frame, frames)  # None: it has just begun or ended
@@ -85,6 +89,9 @@ class OnLoop(LoopThread):
         return super().ready() if self.is_closed or (loop := self._find()) is None else loop
 
     def submit(self, begin: Callable[[], Coroutine[Any, Any, _Result]]) -> concurrent.futures.Future[_Result]:
-        """Run the coroutine `begin()` in the loop that `ready` returns, and return a future for its result."""
+        """Run the coroutine `begin()` in the test's event loop or the private loop, and return a future for its result.
+
+        The method `ready` chooses the loop.
+        """
         loop = self.ready()
         return asyncio.run_coroutine_threadsafe(begin(), loop)

@@ -154,7 +154,7 @@ def run(scenario: Coroutine[Any, Any, _T], *, work_time: float = 0.0) -> _T:
 
 @runtime_checkable
 class Stage(Protocol):
-    """An argument of a test that supplies the event loop for the whole test: a MemoryNode or a MemoryCluster."""
+    """A MemoryNode or MemoryCluster that a `@virtual_time` test gets as an argument. Its `play` runs the whole test."""
 
     def play(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Run the coroutine to its end in virtual time."""

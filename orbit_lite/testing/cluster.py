@@ -57,8 +57,9 @@ _LONGEST, _PATIENCE, _PAUSE = 24 * 3600.0, 30.0, 0.1
 class _Cluster(Cluster):
     """The simulated nodes of a `MemoryCluster`.
 
-    Their leases are short. But they wait as long as nodes with default settings before they repeat a workflow step
-    whose process has stopped answering.
+    When the process that runs a workflow step stops answering, another node waits for a while and then repeats the
+    step. That wait normally depends on the lease duration. These nodes have short leases, but they wait as long as
+    nodes with default settings do.
     """
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
@@ -171,9 +172,9 @@ class MemoryCluster(ActorAccess):
 
     @contextmanager
     def _on_demand(self) -> Iterator[None]:
-        """Within the block, let the first call of an actor start the nodes in real time. Stop the nodes on exit.
+        """Within the block, start the nodes as soon as the test first calls an actor. Stop the nodes on exit.
 
-        If `play` has begun by then, the nodes run in its virtual time instead.
+        The nodes run in real time, unless the test runs inside `play`. In that case they run in virtual time.
         """
         self._may_start = True
         self._take_launches()
@@ -326,9 +327,10 @@ class _Client:
     async def _from_inside(
         self, batches: AsyncGenerator[Sequence[Update], None]
     ) -> AsyncGenerator[Sequence[Update], None]:
-        """Yield the batches of a generator that runs in the test's simulated process, to another event loop.
+        """Yield the items of `batches` to a caller whose event loop is outside the simulation.
 
-        The process's loop closes the generator once it is dropped.
+        The generator `batches` itself runs inside the simulation, in the process that stands for the test. This method
+        does not close it. That process's event loop closes it once nothing refers to it any more.
         """
         while (updates := await self._inside(lambda: anext(batches, None))) is not None:
             # Not the `Batch` itself: through its inbox, the cluster's thread would set a future of the caller's loop.

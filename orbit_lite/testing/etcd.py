@@ -168,7 +168,10 @@ class LocalEtcd:
         return self._held[purpose, member].port
 
     def _advertised_port(self, member: int) -> int:
-        """Return the port at which the others reach a member. A benchmark puts a relay there."""
+        """Return the port at which the other etcd members reach this member.
+
+        A benchmark overrides this method, to send the traffic between members through a relay.
+        """
         return self._port("peer", member)
 
     def _spawn(self, member: int) -> None:

@@ -26,7 +26,7 @@ CONFIGURATION: Final = Configuration("test", (Member(NodeId("n1")), Member(NodeI
 
 
 class Shelf(Protocol):
-    """Holds the store under test."""
+    """Gives a contract test the `LogStore` to check, and lets the test close and reopen that store."""
 
     @property
     def store(self) -> LogStore:
@@ -179,7 +179,10 @@ def a_newer_snapshot_replaces_the_older_one(shelf: Shelf) -> None:
 
 
 def a_draft_may_take_long_and_be_given_up(shelf: Shelf) -> None:
-    """Entries and a snapshot of the leader arrive while our own state is being written."""
+    """Check that a node can write its own snapshot in parts while entries and the leader's snapshot are being saved.
+
+    Also check that the node can abandon an unfinished snapshot (a draft) by beginning a new one.
+    """
     theirs, ours = meta_of(9, 1, b"nine"), meta_of(10, 1, b"ours")
     shelf.store.draft_snapshot(0, b"given up")
     _refused(OrbitError, lambda: shelf.store.draft_snapshot(3, b"no part follows here"))
@@ -194,7 +197,7 @@ def a_draft_may_take_long_and_be_given_up(shelf: Shelf) -> None:
 
 
 def an_older_snapshot_does_not_replace_the_newer_one(shelf: Shelf) -> None:
-    """A snapshot of our own state may be finished after a newer one has arrived from the leader."""
+    """Check that the store keeps the leader's newer snapshot when the node then finishes an older one of its own."""
     old, new = meta_of(2, 1, b"two"), meta_of(9, 1, b"nine")
     shelf.store.save(entries=entries_of(1, 1, 1, 1))
     shelf.store.save(chunk=SnapshotChunk(new, 0, b"nine"), install=new)

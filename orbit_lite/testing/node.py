@@ -227,7 +227,10 @@ class MemoryNode(ActorAccess):
             await asyncio.shield(asyncio.wrap_future(starting))
 
     async def _leave_loop(self) -> None:
-        """Stop the node, but keep its saved state, so that a call from another event loop can start the node again."""
+        """Stop the node, and detach it from the current event loop.
+
+        Its saved state is kept. A later call of an actor, even from another event loop, starts the node again.
+        """
         self._unhook()
         await self._stop()
         self._starting, self._loop, self._restarting = None, None, asyncio.Lock()
@@ -250,8 +253,9 @@ class MemoryNode(ActorAccess):
         """Stop all actors and restart the node. Only saved state survives.
 
         Args:
-            actors: what to deploy. A class replaces the class of its type, and gets that one's constructor arguments.
-                Setup functions replace all earlier ones, and their classes replace those of the same types.
+            actors: new code to deploy with the restart. A class replaces the hosted class of the same actor type, and
+                gets the old class's constructor arguments. If any setup functions are passed, they replace all earlier
+                setup functions. The classes that they register also replace the hosted classes of the same types.
         """
         actors = list(actors)
         functions = [cast(SetupFunction, entry) for entry in actors if is_setup(entry)]

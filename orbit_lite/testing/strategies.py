@@ -293,7 +293,7 @@ _kinds = st.sampled_from([*model.LiteKind, "ledger"])
 
 
 def raft_commands() -> SearchStrategy[model.RaftCommand]:
-    """Draw Orbit-RS's five commands and our own."""
+    """Draw commands for the Raft log: the five kinds that Orbit-RS defines, and orbit-lite's `LiteCommand`."""
     return st.one_of(
         st.just(model.HeartBeat()),
         st.builds(model.ElectLeader, node_ids()),

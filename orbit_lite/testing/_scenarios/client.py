@@ -110,7 +110,11 @@ class PatientClient(_Client):
         return await self._traced(name, f"calls {name}({', '.join(map(text_of, args))})", call, shows_result=True)
 
     async def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
-        """Yield the updates of a topic. The subscription counts as an open call until its first batch arrives."""
+        """Subscribe to a topic, and yield batches of its updates.
+
+        Until the first batch arrives, the subscription counts as an unfinished call of the test. The simulation skips
+        no idle time while such a call exists.
+        """
         async with aclosing(super()._subscribe(topic)) as attempt:
             with self._opened():
                 updates = await anext(attempt, None)

@@ -54,9 +54,10 @@ class SimulatedCluster(ActorAccess):
         return cls
 
     def always(self, check: _Check) -> _Check:
-        """Fail the test as soon as `check()` raises an error or returns a false value other than None.
+        """Register an invariant: fail the test as soon as `check()` raises, or returns a false value other than None.
 
-        A plain function runs after everything that happens. An `async def` may call actors, and runs after commits.
+        A plain function is called after every event of the simulation. An `async def` function may call actors, and is
+        called again after the cluster has committed changes.
         """
         if not callable(check):
             raise ConfigurationError("`always` takes a function, as in always(lambda: len(charges) <= 1)")
@@ -77,7 +78,10 @@ class SimulatedCluster(ActorAccess):
         await self._simulation.roll_out(classes_in(actors))
 
     async def settle(self) -> None:
-        """End all faults, and wait until the nodes have done all that is due within a minute."""
+        """End all faults, and wait until the nodes are idle and no scheduled call is due within the next minute.
+
+        Repeating scheduled calls are ignored. The wait ends after two virtual minutes at the latest.
+        """
         await self._simulation.settle()
 
     async def _watch(self, check: Callable[[], Any], result: Awaitable[object]) -> None:

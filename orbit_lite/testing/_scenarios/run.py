@@ -207,10 +207,13 @@ class ScenarioSimulation(Cluster):
     # ------------------------------------------------------------ faults
 
     def _moment(self, member: Member, when: str, *, delay: float = 0.0) -> str:
-        """Decide at random whether a fault hits a node at this point, once the node's running callback has ended.
+        """Decide at random whether to inject a fault into a node at this point of its code.
+
+        The fault does not interrupt the node's running callback. It hits `delay` seconds after that callback has ended.
 
         Args:
-            when: names the point, such as "after the step 'charge'". Each repetition of a point lowers the chance.
+            when: names the point, such as "after the step 'charge'". The more often a point with this name was reached,
+                the lower is the chance of a fault.
 
         Returns:
             The kind of fault, or "" for none.
@@ -271,7 +274,11 @@ class ScenarioSimulation(Cluster):
     # ------------------------------------------------------------ time
 
     def _until_due(self, *, with_repeating: bool) -> float:
-        """Return the seconds until the next scheduled call; 0 while the nodes have work."""
+        """Return the seconds until the next scheduled call is due: 0 while a node is busy, inf if there is no call.
+
+        Args:
+            with_repeating: whether scheduled calls that repeat at an interval count.
+        """
         if self.world.now < self._busy_until or any(one.is_busy for one in self._members if one.process.is_alive):
             return 0.0
         calls = (call for _, call in self._commits.records.due(100) if with_repeating or not call.every)
@@ -291,7 +298,10 @@ class ScenarioSimulation(Cluster):
                 member.process.post(member.machines[ACTORS].on_recorded)  # the leader looks at the clock
 
     async def settle(self) -> None:
-        """End all faults, and wait until the nodes have nothing to do soon."""
+        """End all faults, and wait until the nodes are idle and no scheduled call is due within `_SOON` seconds.
+
+        Repeating scheduled calls are ignored. The wait ends after `_SETTLING` seconds at the latest.
+        """
         self._begin()
         self._end_faults()
         deadline = self.now + _SETTLING

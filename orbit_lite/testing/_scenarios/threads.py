@@ -21,7 +21,7 @@ _pools: dict[Job, SteppedThreads] = {}
 
 
 def sleep(seconds: float) -> None:
-    """Replace `time.sleep`: a job's thread sleeps in virtual time."""
+    """Stand in for `time.sleep`. A simulated node's worker thread sleeps in virtual time, any other in real time."""
     job = current_job.get()
     threads = _pools.get(job) if job is not None else None
     if job is not None and threads is not None and threads.is_job():
@@ -83,7 +83,10 @@ class SteppedThreads(Threads):
             self.wait(before)
 
     def wait(self, before: int = 0) -> None:
-        """Block until no thread works, or until the process's loop has more than `before` callbacks ready."""
+        """Block in real time until each worker thread has finished its job or sleeps in virtual time.
+
+        Return earlier if the simulated process's event loop gets more than `before` callbacks that are ready to run.
+        """
         ready, deadline = self._process.ready, time.perf_counter() + _LONGEST
         while len(ready) <= before and (awake := [job for job in self._working if job not in self._asleep]):
             if time.perf_counter() > deadline:

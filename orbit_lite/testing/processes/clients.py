@@ -97,13 +97,14 @@ class RecordingClient:
 
 
 class WindowedWorkload:
-    """Draws operations for all clients on a few keys at a time (a window), and then moves on to fresh keys.
+    """Draws the operations of all clients. It uses a few keys (a window) for a while, and then moves on to fresh keys.
 
-    So a history of any length splits into parts of limited size, which share no state and are checked one by one.
+    Each key thus gets only a limited number of operations. Keys share no state, so the linearizability checker can
+    check a history of any length in small parts, one key at a time.
 
     Args:
-        size: the operations for each key of a window.
-        keys: the keys in a window. The checker can handle about eight clients for each key.
+        size: how many operations each key gets, on average, before the window moves on.
+        keys: the number of keys in a window. The checker can handle about eight concurrent clients for each key.
     """
 
     def __init__(self, size: int = 300, keys: int = 1) -> None:
@@ -122,7 +123,9 @@ class WindowedWorkload:
 
 
 class Load:
-    """Clients that send operations to a cluster until the block ends: `async with Load(addresses, seed=7) as load`.
+    """Runs clients that keep sending operations to a cluster, for the duration of an `async with` block.
+
+    For example: `async with Load(addresses, seed=7) as load`.
 
     Args:
         rest: the longest pause between two operations of a client, in seconds.
@@ -195,9 +198,10 @@ class Load:
 
 
 async def verdict_of(history: History, addresses: Sequence[str]) -> Verdict:
-    """Read every key once more, and check that the history with these reads is linearizable.
+    """Read every key once more, and check that the history together with these reads is linearizable.
 
-    The history's clients must have ended. The last reads expose any acknowledged write that was lost.
+    The extra reads reveal any acknowledged write that the cluster has lost. Call this only after all clients that
+    recorded `history` have stopped.
     """
     reader = RecordingClient("reader", addresses, Random(0))
     try:

@@ -46,11 +46,11 @@ def _path(folders: Sequence[Path]) -> str:
 
 
 class NodeProcess:
-    """One node of a `ProcessCluster`: a process that may be down, and a folder that outlasts the process.
+    """One node of a `ProcessCluster`. It has a process, which can be stopped and restarted, and a lasting data folder.
 
     Args:
-        prefix: a program that runs the command, if any.
-        path: further folders with the node's modules.
+        prefix: words to put before `command`, to run the node under a wrapper program. May be empty.
+        path: further folders for the node's PYTHONPATH.
     """
 
     def __init__(
@@ -191,11 +191,11 @@ class ProcessCluster:
     """A Raft cluster of local processes. `async with ProcessCluster(folder, 3)` starts it and waits for a leader.
 
     Args:
-        config: fields of `RaftConfig`.
+        config: values for fields of `RaftConfig`, by name.
         module: the Python module that each node runs.
-        path: further folders with modules.
-        addresses: the nodes' addresses, if they are not on loopback.
-        prefixes: for each node, a program that runs its command.
+        path: further folders for the nodes' PYTHONPATH.
+        addresses: the nodes' addresses. By default each node gets a free port on loopback.
+        prefixes: for each node, words to put before its command line, to run the node under a wrapper program.
     """
 
     def __init__(

@@ -44,7 +44,7 @@ class _Request(Call):
     """A Raft request on the simulated network, with its size in bytes.
 
     Attributes:
-        is_moving: whether the request's bytes are on their way, and will arrive.
+        is_moving: True from the sending of the request until it arrives. False if the network has lost it.
     """
 
     def __init__(self, source: _Member, target: _Member, size: int, ask: Callable[[], Awaitable[object]]) -> None:
@@ -102,7 +102,10 @@ class _Transport(MemoryTransport):
 
 
 class _ReportingTransport(_Transport):
-    """A transport that also reports to which peers data is flowing, as `GrpcRaftTransport` does. It has no streams."""
+    """A simulated transport that also tells Raft to which peers data is flowing, as `GrpcRaftTransport` does.
+
+    Unlike that transport, it opens no long-lived streams: it sends each request as a separate call.
+    """
 
     def _post_entries(self, *_: object) -> bool:
         return False
@@ -148,7 +151,10 @@ class _Member:
 
 
 class MajoritySimulation(Driver):
-    """Checks that three or more Raft nodes with default settings make progress under one fault of `HARDSHIPS`."""
+    """Checks that a Raft cluster keeps committing and applying commands under one lasting fault, such as slow links.
+
+    The cluster has three or more nodes with default settings. The seed chooses the fault from `HARDSHIPS`.
+    """
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
         super().__init__(seed, nodes, Plan(1 << 62, 1, plan.actions), traced=traced)
@@ -248,9 +254,10 @@ class MajoritySimulation(Driver):
             await asyncio.sleep(pause)
 
     def _expect(self, members: list[_Member], count: int, seconds: float, *, may_elect: bool = False) -> None:
-        """End the fault once each of `members` has applied `count` commands. Fail the run if that takes over `seconds`.
+        """Keep checking, in the background, whether each of `members` has applied `count` commands.
 
-        Unless `may_elect` is set, a change of the leader fails the run, too.
+        Once they all have, the run's fault ends. If that takes more than `seconds`, the run fails. Unless `may_elect`
+        is set, the run also fails if the leader changes meanwhile.
         """
         world, deadline, term = self.world, self.world.now + seconds, self._term()
 

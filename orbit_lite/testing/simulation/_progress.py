@@ -23,7 +23,10 @@ _HANDICAPS = (0.1, 0.0), (0.04, 0.02), (0.0, 0.06)
 
 
 def fit_for_load(config: RaftConfig) -> RaftConfig:
-    """Return the configuration without the tiny limits under which no distant node could keep up."""
+    """Return a Raft configuration like `config`, but with the default limits on the size and number of appends.
+
+    Simulations draw tiny limits. Under those, a node with a slow link could never keep up with steady writes.
+    """
     return RaftConfig(
         snapshot_entries=40,
         snapshot_trailing_entries=config.snapshot_trailing_entries,
@@ -93,7 +96,10 @@ class ProgressChecks:
         return ""
 
     def _promote_next(self) -> str:
-        """Return why some learner has no vote yet; empty once all votes are committed."""
+        """Ask the leader to promote the next learner to a voter.
+
+        Return "" once no learner is left and the membership is committed. Until then, return what is still missing.
+        """
         leader = self.leader()
         if leader is None or leader.core.is_changing:
             return "no leader has a committed configuration"

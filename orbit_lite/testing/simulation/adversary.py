@@ -87,7 +87,10 @@ class Adversary:
         self._next()
 
     def _glance(self) -> None:
-        """Let the clients act while several nodes believe that they lead."""
+        """If several nodes believe that they lead, let each of the adversary's clients start an operation at them.
+
+        This method schedules itself again, so the check repeats every `_GLANCE` seconds.
+        """
         self.world.after(_GLANCE, self._glance)
         leaders = [node for node in self.simulation.nodes if node.process.runs and node.core.role is Role.LEADER]
         if len(leaders) > 1:
@@ -180,7 +183,10 @@ class Adversary:
         return True
 
     def _late_votes(self, leader: SimulatedNode) -> bool:
-        """Isolate the leader, and delay a voter's answers until the next campaign has begun."""
+        """Isolate the leader to force an election, and delay all answers of one other voter.
+
+        The delay is about an election timeout, so that the voter's votes may arrive after the next election has begun.
+        """
         if not (others := self._others(leader)):
             return False
         longest = self.simulation.raft.election_timeout_max
@@ -191,7 +197,7 @@ class Adversary:
         return True
 
     def _old_orders(self, leader: SimulatedNode) -> bool:
-        """Hold back the leader's requests until another node leads."""
+        """Hold back the leader's requests for more than an election timeout, so that another node leads by then."""
         span = self.simulation.raft.election_timeout_max * (1 + 2 * self._random.random())
         held = links([leader.name], [node.name for node in self._others(leader)])
         self.simulation.network.hold(held, span, spread=0.05)
@@ -200,9 +206,10 @@ class Adversary:
     # ---------------------------------------------------------------- legal, and at its worst
 
     def _with_poor_hint(self, response: Response) -> Response:
-        """Lower the log index that a refused AppendEntries suggests to the leader, by a random amount.
+        """In a response that refuses an AppendEntries, lower the follower's hint by a random amount.
 
-        A follower may name any index before the mismatch, and other implementations of Raft do.
+        The hint is the log index from which the leader should try again. The leader must cope with a low hint, because
+        a follower may name any index before the mismatch, and other implementations of Raft do so.
         """
         if isinstance(response, AppendEntriesResponse) and not response.success:
             return replace(response, last_log_index=int(response.last_log_index * self._random.random()))

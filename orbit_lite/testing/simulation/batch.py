@@ -70,10 +70,13 @@ def run_seed(
     plan: Plan | None = None,
     traced: bool = False,
 ) -> Report:
-    """Run one seed. With the default machine and settings, seeds 14, 29, 44, … check the law of progress instead.
+    """Simulate a Raft cluster under the random faults of one seed, and return the report.
+
+    With the default state machine and settings, every fifteenth seed (14, 29, 44, …) runs a `MajoritySimulation`
+    instead. It checks that commands keep being committed and applied while a majority can exchange every message.
 
     Args:
-        nodes: number of founders; None: 3 for even seeds, 5 for odd ones.
+        nodes: the number of nodes at the start. None takes 3 for even seeds and 5 for odd seeds.
     """
     nodes = nodes or (5 if seed % 2 else 3)
     is_default = state_machine is KeyValueMachine and workload is None and config in {None, SimulationConfig()}

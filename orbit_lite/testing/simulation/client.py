@@ -150,7 +150,10 @@ class SimulatedClient:
             self._again()
 
     def done(self, attempt: Attempt, result: bytes) -> bool:
-        """Record a result. Return False if the operation has already ended."""
+        """Record the result that a node has returned for `attempt`, end the current operation, and return True.
+
+        If the attempt belongs to an operation that has already ended, ignore the result and return False.
+        """
         if not self._is_waiting or attempt.number != self._number:
             return False
         self.world.step(CLIENT, self._number)

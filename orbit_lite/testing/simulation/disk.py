@@ -119,12 +119,21 @@ class SimulatedDisk(MemoryLogStore):
         return self._apply(write)
 
     def save(self, **parts: Any) -> bool:
-        """Begin a write and finish it at once. Takes the arguments of `LogStore.save`."""
+        """Make a write durable at once, with no simulated delay. Takes the arguments of `LogStore.save`.
+
+        Return False if the write installs a damaged snapshot, which is dropped.
+        """
         self.begin(write := Write(**parts))
         return self.finish(write)
 
     def crash(self, random: Random) -> str:
-        """Lose power. Return the fate of the writes in progress: "", "lost", "kept", "in part" or "torn"."""
+        """Simulate a power failure: of the writes in progress, only the first few, a random number, reach the disk.
+
+        Returns:
+            "" if no write was in progress, and "kept" if all writes reached the disk. Otherwise it is "lost" if none
+            did, or "in part" if some did. In half of these last cases it is "torn" instead, which stands for a write
+            that was cut off in the middle. A torn write has no effect either.
+        """
         writing, self._writing = self._writing, []
         self.fails_next, self.failed = None, False
         if not writing:

@@ -28,7 +28,7 @@ ACTED = 8  # kind of step
 
 
 def draw_actions(simulation: Simulation) -> Iterator[Action]:
-    """Yield the actions of a seed, without end."""
+    """Yield an endless series of random faults, in order of time. The simulation's seed determines them."""
     random = simulation.world.stream("faults")
     kinds = [kind for kind in KINDS if kind in simulation.config.faults]
     mix = [kind for kind in kinds if random.random() < 0.5] or kinds
@@ -209,7 +209,11 @@ class Faults:
         return self._change(leader, self._outsiders(leader), who, False) if leader else ""
 
     def _add_voter(self, who: float, *_: float) -> str:
-        """Ask for a new voter, which the leader must refuse. Then add a learner, and promote it as soon as possible."""
+        """Add a voter to the cluster, in the way that Raft allows and after trying a way that it forbids.
+
+        First ask the leader to add a node directly as a voter, which the leader must refuse. Then add the node as a
+        learner, and promote it as soon as possible.
+        """
         if (leader := self._settled_leader()) is None:
             return ""
         outsiders = self._outsiders(leader)
@@ -222,7 +226,8 @@ class Faults:
     def _promote_soon(self, node: SimulatedNode, attempts: int) -> None:
         """Try to promote a learner to a voter, and retry up to `attempts` times.
 
-        If faults prevent that, `ProgressChecks` requires the promotion after the faults have ended.
+        Faults may make all tries fail, which is no error. After the faults have ended, `ProgressChecks` promotes the
+        remaining learners, and fails the run if that does not work.
         """
         leader = None if self.simulation.is_healing else self._settled_leader()
         if leader and node.node_id in leader.core.configuration.learners and self._change(leader, [node], 0.0, True):
@@ -261,7 +266,10 @@ class Faults:
         return self._change(leader, [self.simulation.by_id[member.node_id] for member in members], who, None)
 
     def _settled_leader(self) -> SimulatedNode | None:
-        """Return the leader. Return None if no leader runs, or a member that lost its store is not removed yet."""
+        """Return the running leader, or None if there is none.
+
+        Also return None from the time when a member loses its store until that member is removed from the cluster.
+        """
         leader = self.simulation.leader()
         return leader if leader is not None and leader.process.runs and not self.wiped else None
 
@@ -343,9 +351,13 @@ def _describe(hit: list[Link], seconds: float) -> str:
 
 
 def weather(bad: float, slow: float, late: float) -> Weather:
-    """Map three random numbers to network conditions with up to 15 % lost, 10 % doubled and 4 % late messages.
+    """Turn three random numbers from 0 to 1 into network conditions.
 
-    No message is lost if `bad` is at most 0.5.
+    Args:
+        bad: sets the shares of lost messages (up to 15 %) and duplicated messages (up to 10 %). Both are 0 if `bad` is
+            at most 0.5.
+        slow: sets the longest time that an ordinary message takes.
+        late: sets the share of messages that get an extra delay (up to 4 %).
     """
     trouble = max(0.0, bad - 0.5) * 2
     return Weather(

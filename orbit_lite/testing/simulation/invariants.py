@@ -417,7 +417,7 @@ class Invariants:
             self.acknowledgements.append((index, attempt.client.name, attempt.seq))
 
     def check_acknowledged(self) -> None:
-        """Check at the end that every acknowledged write is where it was reported."""
+        """Check, at the end of the run, that each acknowledged write is in the log at the index its client was told."""
         for index, client, seq in self.acknowledgements:
             entry = self._applied[index][0] if index in self._applied else None
             command: Any = entry.command if entry is not None else None

@@ -124,11 +124,14 @@ def _until(part: Sequence[Call[OperationT]], time: float) -> list[Call[Operation
 
 
 def _has_order(calls: Sequence[Call[OperationT]], model: Model[OperationT], limit: int) -> bool | None:
-    """Return whether the calls of one partition have a valid order, or None if the search reaches `limit`.
+    """Return whether these calls are linearizable, or None if the search has visited `limit` states without an answer.
 
-    The calls must be sorted by start. Starts and ends are in one doubly linked list, sorted by time. A call that is
-    taken leaves the list with its end, and returns when the search backtracks. Calls that start before the first end
-    could be next.
+    The calls must belong to one partition of the history, and be sorted by start.
+
+    The search builds a sequential order call by call, and backtracks when it is stuck. The starts and ends of the calls
+    that are not in the order yet form one doubly linked list, sorted by time. Any call whose start comes before the
+    list's first end may be the next in the order. Choosing a call removes its start and end from the list, and
+    backtracking puts them back.
     """
     events = [(call.start, 0, number) for number, call in enumerate(calls)]
     events += [(call.end, 1, number) for number, call in enumerate(calls) if call.end is not None]

@@ -18,9 +18,9 @@ OperationT = TypeVar("OperationT")
 
 
 class Workload(Model[OperationT], Protocol[OperationT]):
-    """What clients do to a state machine, and the `Model` of what they expect.
+    """Generates the clients' operations on a state machine. As a `Model`, it also says which results are correct.
 
-    Operations are the user's own values; reports show their `str`.
+    An operation can be a value of any type that the user chooses. Reports show it with `str`.
     """
 
     def draw(self, client: str, number: int, random: Random, /) -> OperationT:
@@ -145,9 +145,11 @@ class KeyValueWorkload:
 
 
 class Replica:
-    """A state machine that applies each (client, seq) once, by remembering results (thesis 6.3).
+    """Wraps a state machine so that a command which a client sends twice is applied only once.
 
-    A client has one command under way at a time, so the last result is enough.
+    A command is identified by its client and its sequence number, `seq`. A repeat gets the remembered result (Raft
+    thesis, section 6.3). Remembering each client's last result is enough, because a client has only one command under
+    way at a time.
     """
 
     def __init__(self, factory: Callable[[], StateMachine]) -> None:

@@ -21,11 +21,14 @@ __all__ = ["Link", "Network", "Rpc", "Weather"]
 
 
 class Rpc(Call):
-    """A Raft request on the simulated network. Creating it sends the request; the core uses it as the answer's token.
+    """A Raft request on the simulated network. Creating the object sends the request.
+
+    The object comes back to the sender with the response, and tells the Raft core which request was answered.
 
     Attributes:
-        sent: the request as the core created it.
-        carried: the request as it travels, with the bytes of a snapshot's chunk filled in.
+        sent: the request as the Raft core created it.
+        carried: the request as it travels. It differs from `sent` only for a chunk of a snapshot, whose bytes are
+            filled in.
     """
 
     #: The client's read for which a follower asks the leader.
@@ -50,7 +53,10 @@ class Rpc(Call):
 
 
 def _data_bytes(request: Request) -> int:
-    """Return the size of a request's entries or chunk. Heartbeats and votes have none, so they never wait for data."""
+    """Return the bytes of the log entries or the snapshot chunk in a request.
+
+    That is 0 for heartbeats and votes. Messages of size 0 skip a link's queue, so they never wait behind large ones.
+    """
     if isinstance(request, AppendEntriesRequest):
         return sum(wire_bytes(entry.command) for entry in request.entries)
     return len(request.data) if isinstance(request, InstallSnapshotRequest) else 0
@@ -60,8 +66,8 @@ class Network(kernel.Network["SimulatedNode"]):
     """The simulated network between Raft nodes.
 
     Attributes:
-        tardy: extra seconds for the responses of a node, by the node's number.
-        answer_as: changes each response on its way.
+        tardy: maps a node's number to the seconds by which all responses of that node are delayed.
+        answer_as: a function that gets each response before it is sent, and returns the response to send instead.
     """
 
     def __init__(self, world: World, *, rpc_timeout: float) -> None:
@@ -74,17 +80,17 @@ class Network(kernel.Network["SimulatedNode"]):
         self._recent: list[Rpc] = []
 
     def keep(self, rpc: Rpc) -> None:
-        """Keep a few requests for `replay`."""
+        """Add a sent request to a random sample of at most 32 requests, which `replay` may deliver again later."""
         if len(self._recent) < 32:
             self._recent.append(rpc)
         elif (place := int(self.random.random() * 128)) < 32:
             self._recent[place] = rpc
 
     def replay(self, share: float) -> int:
-        """Deliver old requests again, and return how many.
+        """Deliver copies of old requests, as a network that duplicates messages might. Return how many.
 
         Args:
-            share: the fraction of the kept requests to deliver.
+            share: the fraction to deliver of the sample of requests that `keep` has collected.
         """
         chosen = self._recent[: int(len(self._recent) * share) + 1]
         for rpc in chosen:

@@ -171,9 +171,10 @@ class SimulatedNode:
         return False
 
     def _ask_around(self) -> None:
-        """Ask other nodes whom they list as members, so that they can vouch for a peer that this node does not know.
+        """Ask other nodes for their lists of members, to learn whether a peer that this node does not know is a member.
 
-        The node asks the members that it knows, and the founding nodes, which an operator would have configured.
+        The node asks the members that it knows. It also asks the cluster's founding nodes, because an operator would
+        have put their addresses into a real node's configuration.
         """
         answers = [
             peer.introduction()
@@ -269,7 +270,10 @@ class SimulatedNode:
     # ---------------------------------------------------------------- duties
 
     def pump(self) -> None:
-        """Do everything that the core asks for."""
+        """Carry out the work that the Raft core has ready: send messages, write to disk, and apply committed entries.
+
+        Then set the timer for the core's next deadline.
+        """
         core = self.core
         self.invariants.observe(self)
         while core.has_ready():

@@ -228,7 +228,7 @@ class Simulation(Driver):
 def draw_raft_config(random: Random) -> RaftConfig:
     """Draw a Raft configuration whose limits are so small that runs reach each of them.
 
-    Heartbeats are at most as frequent, relative to election timeouts, as in etcd.
+    An election timeout spans no more heartbeats than in etcd, which sends ten in that time.
     """
     lease_reads = random.random() < 0.3
     return RaftConfig(

@@ -56,9 +56,13 @@ def _size(report: Report) -> tuple[int, int]:
 
 
 def _as_plan(found: Report, first: Report) -> Report:
-    """Return the report `found` with a plan of the actions that its run really applied.
+    """Return the report `found` of a failed run, with its plan cut down to what the run has really used.
 
-    The plan keeps its number of steps if the failure appears only after all faults have ended.
+    The new plan lists only the actions that were applied, and ends its faults just after the step of the failure. If
+    the failure appeared only after all faults had ended, the plan's number of steps stays as it is.
+
+    Args:
+        first: the report with which shrinking began. The new plan never has more steps than that report's plan.
     """
     steps = min(found.steps + 1, found.plan.steps, first.plan.steps)
     return replace(found, plan=replace(found.plan, actions=found.actions, steps=steps))

@@ -40,7 +40,11 @@ def links(senders: Iterable[str], receivers: Iterable[str], *ways: str) -> list[
 
 
 def between(some: Collection[str], others: Collection[str], *ways: str) -> list[Link]:
-    """Return the links in both directions between two groups of hosts."""
+    """Return the links in both directions between two groups of hosts.
+
+    Args:
+        ways: the names of the connections between two hosts, if they have several.
+    """
     return links(some, others, *ways) + links(others, some, *ways)
 
 
@@ -118,7 +122,11 @@ class Network(Generic[_Host]):
         self._largest.update(dict.fromkeys(links, largest))
 
     def hold(self, links: Collection[Link], seconds: float, *, spread: float = 0.0) -> None:
-        """Keep messages back for some seconds, and `release` them then."""
+        """Hold back all messages that are sent on these links in the next `seconds`, and deliver them afterwards.
+
+        Args:
+            spread: the seconds within which the delayed messages then arrive, in any order.
+        """
         for link in links:
             self._held.setdefault(link, [])
         self.after(seconds, self.release, links, spread)
@@ -225,8 +233,8 @@ class Call:
     """A request and its answer on the simulated network. Creating the call sends the request.
 
     Args:
-        serve: gets the call when it arrives, and replies.
-        done: gets the answer or an OrbitError.
+        serve: called with this call when the request reaches its target. It answers by calling `reply`.
+        done: called on the caller's side, with the answer or with an OrbitError.
     """
 
     #: Bytes of the request, unless a subclass knows them. Answers pass the queue.

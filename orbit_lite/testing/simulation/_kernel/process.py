@@ -41,7 +41,10 @@ _MOST_ROUNDS = 1_000_000
 
 
 class _Task(asyncio.Task[Any]):
-    """A task whose hash is its number, not its address: a TaskGroup cancels its tasks in the order of a set."""
+    """A task whose hash is a serial number instead of its memory address, so that runs are reproducible.
+
+    A TaskGroup keeps its tasks in a set, and cancels them in the set's order. That order depends on their hashes.
+    """
 
     def __init__(self, numbers: Iterator[int], loop: asyncio.AbstractEventLoop, work: Any, **options: Any) -> None:
         self._number = next(numbers)
@@ -88,7 +91,11 @@ class Process(ManualLoop, VirtualTimeLoop):
             self.call_soon(callback, *arguments)
 
     def call_now(self, callback: Callable[..., object], *arguments: Any) -> None:
-        """Call the callback at once if the process runs, or else `post` it. The callback gets no running loop."""
+        """Call the callback at once if the process is neither paused nor dead. Otherwise schedule it with `post`.
+
+        A callback that is called at once runs outside the process's event loop, so it must not rely on
+        `asyncio.get_running_loop()`.
+        """
         if self.runs:
             callback(*arguments)
         else:
@@ -204,9 +211,9 @@ class Process(ManualLoop, VirtualTimeLoop):
         return when
 
     def notice(self) -> None:
-        """Have the simulation run this process when its next callback or timer is due.
+        """Schedule this process's next turn in the simulation, for the time when its next callback or timer is due.
 
-        Call this after a real thread has given the process something to do.
+        Call this after a real thread has added a callback to the process's event loop.
         """
         now = self.world.now
         if self.runs and (when := now if self.ready else max(now, self.next_timer())) < self._next:
@@ -256,7 +263,11 @@ class _Seeded(Protocol):
 
 @contextmanager
 def repeatable(world: _Seeded) -> Iterator[None]:
-    """Draw all that is random in the program from the world's seed, and take the time of day from its clock."""
+    """Within the block, make random values and the time of day depend only on the simulation.
+
+    `random`, `secrets` and `uuid.uuid4` draw from the seed of `world`. `time.time`, `time.time_ns` and
+    `time.monotonic_ns` follow its virtual clock.
+    """
     state = random.getstate()
     random.seed(f"{world.seed}/program")
 

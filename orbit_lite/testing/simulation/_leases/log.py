@@ -138,7 +138,12 @@ class Log:
         self.pump()
 
     def ask(self, way: str, to: NodeId, answer: Callable[[Any], _Result]) -> asyncio.Future[_Result]:
-        """Call `answer(node)` on the node `to`, over the connection `way`. Return a future for the result or error."""
+        """Simulate a request to the node `to`, and return a future for the result or error.
+
+        Args:
+            way: names the connection to use, since two nodes have several.
+            answer: computes the result. It is called with the target node when the request arrives there.
+        """
 
         def serve(call: Call) -> None:
             try:

@@ -28,7 +28,9 @@ class Activation:
     """An actor in the memory of a simulated node.
 
     Attributes:
-        permit: the directory's permit at the time when the directory last confirmed the epoch.
+        epoch: the number of this activation, which the directory has assigned.
+        permit: the value of `directory.permit()` when the directory last confirmed `epoch`. That value changes whenever
+            an actor may have to leave the node, and the epoch must then be confirmed again.
         value: the actor's state, or None until it is loaded.
     """
 
@@ -75,7 +77,7 @@ class Node:
         self._tasks.spawn(self.directory.start(), "start")
 
     def register_anew(self) -> None:
-        """Announce the node with a changed port, so that it proposes its entry in the directory again."""
+        """Make the node propose a new record of itself to the directory, by announcing a changed port."""
         self.directory.announce(replace(self._info, port=self._info.port + 1))
 
     def leave(self) -> None:
@@ -100,7 +102,10 @@ class Node:
 
     @property
     def lease_ends(self) -> float:
-        """When the node's lease ends, by the node's own clock. Its shards may get an earlier time."""
+        """The time at which the node's lease ends, by the node's own clock.
+
+        The directory may report an earlier time to the node's shards, the other processes that run its actors.
+        """
         return self.directory._registration.lease.ends
 
     @property
@@ -110,12 +115,16 @@ class Node:
 
     @property
     def is_ending(self) -> bool:
-        """Whether the node has lost a lease so recently that the actors of that lease may still be running."""
+        """Whether the node has lost its lease so recently that the actors it hosted then may still be running."""
         return self.process.time() < self._vacant_from
 
     @property
     def support(self) -> tuple[int, float]:
-        """The node's incarnation, and since when the node believes that a majority confirms its heartbeats."""
+        """The pair (incarnation, since) that describes the support which the node believes it has.
+
+        `incarnation` identifies the node's current start. As far as the node knows, a majority of the voters has been
+        confirming its heartbeats from the time `since` on, by the node's own clock.
+        """
         return self.directory._registration.incarnation, self.directory._registration.support.since
 
     def _lease_lost(self, left: float) -> None:
@@ -127,7 +136,11 @@ class Node:
     # ------------------------------------------------------------ actors
 
     def call(self, actor: AddressableReference) -> None:
-        """Run a method if the actor lives here, with the checks of a real node. Place the actor if it has no node."""
+        """Simulate a call of an actor that arrives at this node.
+
+        The call runs only if the directory lets this node run the actor, which is checked as on a real node. If no node
+        is known to host the actor, ask the directory to place it instead.
+        """
         directory, activation = self.directory, self.actors.get(actor)
         if self.is_leaving:
             return

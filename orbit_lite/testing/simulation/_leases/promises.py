@@ -35,7 +35,11 @@ class Promises:
         self._testified: dict[tuple[str, str, int], int] = {}  # the suspicion's revision
 
     def asks(self, node: Node) -> None:
-        """Check, as a node sends a heartbeat, that it does not count on support which most voters have not given."""
+        """Check a node's belief that a majority confirms its heartbeats. Called whenever the node sends a heartbeat.
+
+        The node believes this from a certain time on. The run fails if most voters have given it no confirmation since
+        that time.
+        """
         core, now = node.log.core, self._world.now
         if self._voters_index < core.log.configuration_index and not core.is_changing:
             self._voters, self._voters_since = core.configuration.voters, now

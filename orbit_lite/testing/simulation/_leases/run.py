@@ -142,7 +142,7 @@ class _LeaseSimulation(Driver):
         self.world.wait(self._promote_next, patience, rule="promotion")
 
     def _promote_next(self) -> str:
-        """Try to promote one learner to a voter. Return what is still missing, or "" once all nodes vote."""
+        """Try to promote one learner to a voter. Return "" once no learner is left, or else say what is missing."""
         leader = self._cluster.leader
         if leader is None or not leader.process.runs:
             return "nobody leads"
@@ -154,7 +154,11 @@ class _LeaseSimulation(Driver):
         return f"{name} has no vote"
 
     def _act(self, action: Action) -> None:
-        """Inject a fault now, or at the next step of a failover, where a fault does the most harm."""
+        """Inject the fault `action`, either now or later, as its first random number decides.
+
+        A postponed fault hits the next node that reports a step of a failover, such as losing its lease. That is when a
+        fault does the most harm.
+        """
         if action.draws[0] < 0.3:
             self._ambushes.append(action)
         else:
@@ -266,7 +270,8 @@ class _LeaseSimulation(Driver):
     def _leave_bare_majority(self, node: Node, seconds: float, luck: Random) -> None:
         """Cut a node off from the leader, and let its heartbeats reach just enough voters for a majority.
 
-        Then disturb those voters while the leader suspects the node: replace, restart or slow them.
+        The leader then suspects that the node is dead, and the node's lease depends on those few voters. At that point,
+        disturb them: replace them with learners, restart them, or slow them down.
         """
         cluster, followers = self._cluster, self._followers(luck)
         if not followers:
@@ -290,16 +295,21 @@ class _LeaseSimulation(Driver):
         self._cluster.start(name, is_old=self._cluster.nodes[name].is_old, replay=seconds)
 
     def _outvote(self, node: Node, seconds: float, luck: Random) -> None:
-        """Isolate a node from all but one witness, and change the voters so that this witness counts for less."""
+        """Isolate a node so that its heartbeats reach only one voter, and then change the set of voters.
+
+        All learners are promoted, so that the one voter's confirmations are a smaller share of the votes. The isolated
+        node and up to two random followers switch between voter and learner, too.
+        """
         if followers := [name for name in self._followers(luck) if name != node.name]:
             self._isolate(node.name, followers[:1], seconds)
             demoted = luck.sample(followers, luck.randint(0, min(2, len(followers))))
             self._change_voters([*self._learners(), node.name, *demoted])
 
     def _elect_old_leader(self, luck: Random) -> None:
-        """Make a node that behaves as a release without heartbeats the leader, and cut another node off from it.
+        """Make a node of an old release the leader, and cut another node off from it.
 
-        Such a leader ends the other node's lease by the log's clock, although a majority confirms its heartbeats.
+        The old release knows no heartbeats between nodes, and judges leases only by the time that the log records. So
+        this leader ends the cut-off node's lease, although a majority still confirms that node's heartbeats.
         """
         cluster, world, followers = self._cluster, self.world, self._followers(luck)
         if len(followers) < 2:
@@ -373,7 +383,10 @@ class _LeaseSimulation(Driver):
             leader.process.post(transfer, leader)
 
     def _change_voters(self, names: list[str], attempts: int = 20) -> None:
-        """Turn these voters into learners and these learners into voters, as fast as the cluster allows."""
+        """Switch the role of each node in `names`: demote it if it is a voter, and promote it if it is a learner.
+
+        The changes are made one after another, as fast as the leader accepts them, in at most `attempts` tries.
+        """
         if names and attempts and not self.is_healing:
             if (leader := self._cluster.leader) is not None and leader.process.runs:
                 self._change_voter(leader, names)

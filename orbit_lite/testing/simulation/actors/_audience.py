@@ -38,7 +38,10 @@ class LiveAccount(IndexedAccount):
 
 
 class Audience:
-    """Runs three subscribers for each account: two of its events, and one of its number of entries.
+    """Runs three subscribers for each account of the simulated bank, and checks the updates that they get.
+
+    Two subscribers follow the account's events. The third watches the account's method `length`, which returns the
+    number of operations that have changed the account.
 
     Args:
         books: the committed operations of each account; see `Witness.books`.
@@ -82,7 +85,10 @@ class Audience:
         problem = ""
 
         def take_one(updates: Sequence[Update]) -> int:
-            """Check the first update, and return 1 to consume it. Return 0 on a problem, which ends the loop."""
+            """Check the first of the updates, and return how many updates are consumed.
+
+            That is 1 if the update is correct. Once a problem is found it is 0, which makes the caller stop reading.
+            """
             nonlocal problem
             problem = problem or self._check(name, method, number, updates[0])
             return 0 if problem else 1

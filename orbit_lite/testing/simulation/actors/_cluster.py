@@ -68,7 +68,10 @@ class Cluster:
         self._logs = dict.fromkeys(self.nodes, self._log)
 
     def _new_member(self, node_id: NodeId, **options: Any) -> Member:
-        """Create the `Member` for a starting node. Subclasses add to `options`, the arguments of `Member`."""
+        """Create the simulated node (`Member`) for one start of `node_id`.
+
+        `options` are keyword arguments for `Member`. Subclasses override this method to pass further arguments.
+        """
         return Member(node_id, registry=self._deployed.get(node_id, self.registry), **options)
 
     def _witness_entry(self, index: int, machine: str, data: bytes) -> None:
@@ -78,7 +81,8 @@ class Cluster:
         """Start a node.
 
         Args:
-            lags: whether the node finds only a random part of the log in its store.
+            lags: whether the node begins with only the log's first entries, up to a random index, and has to catch up.
+                If false, it begins with the whole log.
         """
         log = self._logs[node_id]
         log.restarted(node_id)
@@ -144,7 +148,7 @@ class Cluster:
                 self.world.after(seconds, setattr, self._log, "delay", before)
 
     def _running(self) -> Member:
-        """Return the node whose code runs now."""
+        """Return the simulated node in whose event loop the calling code runs."""
         loop = asyncio.get_running_loop()
         return next(member for member in self.members if member.process is loop)
 
@@ -190,7 +194,7 @@ class ClusterSimulation(Cluster, Driver):
         """Raise Violation if the finished work has broken a rule."""
 
     def _count_lasting_calls(self) -> int:
-        """Return how many scheduled calls are due long after the end of the run."""
+        """Return how many scheduled calls the simulation need not wait for, since they are due long after its end."""
         return 0
 
     def _surroundings(self) -> AbstractContextManager[None]:
@@ -227,7 +231,10 @@ class ClusterSimulation(Cluster, Driver):
         self._check_end()
 
     def _waits_for(self) -> str:
-        """Describe the work that has not ended yet, or return "". Also retry the parked scheduled calls."""
+        """Describe the work that the cluster has not finished yet. Return "" if there is none.
+
+        As a side effect, retry the scheduled calls that the nodes have given up on (parked), as an operator would.
+        """
         if (first := self.hosts[self.nodes[0]]).machines[ACTORS].state.head.parked:
             first.retry_parked()
         if work := self._open_work():

@@ -120,7 +120,7 @@ class Operation:
         self.seen = dict(zip(self.accounts, lengths, strict=False))
 
     def refused(self, message: str) -> None:
-        """Record the length of the book that a refusal's message reports, if any."""
+        """Handle a refusal of this operation. If `message` has the account's number of entries, put that in `seen`."""
         if (length := length_in(message)) is not None:
             self.seen = {self.accounts[0]: length}
 
@@ -129,7 +129,7 @@ class Operation:
 
 
 def length_in(message: str) -> int | None:
-    """Return the length of the book from a "short of money" message, or None for any other message."""
+    """Return N from an account's error "short of money after N entries", or None for any other message."""
     found = _SHORT.search(message)
     return None if found is None else int(found[1])
 

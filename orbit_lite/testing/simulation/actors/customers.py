@@ -92,7 +92,10 @@ class Customers:
         self.at_work -= 1
 
     async def _perform(self, operation: Operation) -> None:
-        """Ask one node after the other until there is an answer."""
+        """Send an operation to a random node, and retry at random nodes until it succeeds or the bank refuses it.
+
+        A transfer from another cluster is not retried if its outcome is unknown.
+        """
         ask, nodes = _ASK.get(operation.kind, _call), self._nodes
         if operation.kind == "import" and self._abroad is not None:
             nodes = [self._abroad]

@@ -125,7 +125,7 @@ class Log:
             self.look_soon()
 
     def look_soon(self) -> None:
-        """Find another leader, if that is necessary after a change in the cluster."""
+        """After a random election delay, elect a new leader if no leader works. Call this when the cluster changes."""
         self.world.after(self._random.uniform(*_ELECTION), self.elect)
 
     def elect(self, *, anew: bool = False) -> None:
@@ -307,7 +307,11 @@ class Replica:
 async def _retry(
     attempt: Callable[[asyncio.Future[Any]], Awaitable[_Result]], timeout: float | None, late: OrbitError
 ) -> _Result:
-    """Call `attempt` with a new future until it stops raising NotLeader. Raise `late` if an attempt times out."""
+    """Call `attempt` until it raises no NotLeader, and return its result. Each call gets a new future for its answer.
+
+    `timeout` limits all attempts together. If it expires during an attempt, the error `late` is raised. If it leaves no
+    time for another attempt, the last NotLeader is raised.
+    """
     loop = asyncio.get_running_loop()
     deadline = inf if timeout is None else loop.time() + timeout
     while True:

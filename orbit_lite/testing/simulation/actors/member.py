@@ -96,7 +96,10 @@ def stream_actor(
 async def _subscribe_at(
     network: Network[Member], source: Host, node_id: NodeId, topic: Topic, forwards: int = 0
 ) -> AsyncGenerator[Update, None]:
-    """Subscribe to a topic through a node, and yield the updates. The node serves it as `SubscriptionsService` does."""
+    """Subscribe to a topic through the simulated node `node_id`, and yield the updates.
+
+    The node's side of the call imitates `SubscriptionsService`, the gRPC service of a real node.
+    """
 
     async def serve(member: Member, send: Callable[[Sequence[Update]], Awaitable[None]]) -> None:
         subscribe = partial(member.system._subscribers.subscribe, forwards=forwards)
@@ -118,7 +121,11 @@ async def _subscribe_at(
 async def subscribe_at_any(
     network: Network[Member], source: Host, nodes: Iterator[NodeId], relays: Relays, topic: Topic
 ) -> AsyncGenerator[Sequence[Update], None]:
-    """Make one attempt of a client's subscription, at the first of these nodes that lets it begin."""
+    """Subscribe to a topic as a client does, and yield batches of updates.
+
+    Until the first batch arrives, a retryable error makes this function try the next of `nodes`. After that, every
+    error is raised, and the caller must subscribe again.
+    """
     has_begun, deadline = False, network.world.now + _REQUEST_TIMEOUT
     while True:
         stream = _subscribe_at(network, source, next(nodes), topic)
@@ -186,7 +193,10 @@ class Calls:
         return await self._ask(node_id, work, timeout)
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
-        """Send a call to its transaction's coordinator, which makes the call. See `OtherCoordinators`."""
+        """Call an actor within a transaction, by way of the node that coordinates the transaction. Return the result.
+
+        This implements a method of `OtherCoordinators`.
+        """
         context = request.transaction
         assert context is not None  # noqa: S101  # for type checkers
         limit = _REQUEST_TIMEOUT if timeout is None else timeout
@@ -226,7 +236,10 @@ class Calls:
         await self._ask_briefly(home, lambda member: member.system.transactions.finish(attempt, changes))
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        """Continue a search for a deadlock at a call on another node. See `OtherTrails`."""
+        """Ask another node to continue a deadlock search from its call `call_id`. See `OtherTrails`.
+
+        Return the cycle of waiting calls, or None if the search finds none.
+        """
         return await self._ask(node_id, lambda member: member.system.deadlocks.follow(call_id, trail), _PATIENCE)
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
@@ -255,7 +268,10 @@ class Calls:
             raise from_description(refusal, peer=str(home))
 
     async def ask_verdict(self, node_id: NodeId, incarnation: str, record_id: str) -> bool | None:
-        """Ask a node for its verdict on an attempt at a call that is suspected of crashing nodes. See `Probation`."""
+        """Ask a node whether one attempt of an actor call has crashed its earlier process, or cost it its lease.
+
+        Return None if the node does not know the process, which `incarnation` identifies. See `Probation`.
+        """
         return await self._ask_briefly(
             node_id, lambda member: member.wiring.hosting.probation.verdict(incarnation, record_id)
         )
@@ -289,15 +305,16 @@ class Calls:
 
 
 class Member(LocalNode):
-    """One incarnation of a simulated node. It has the attribute `system` once it has started.
+    """A simulated node, from one start until its process ends. The attribute `system` exists once it has started.
 
     Args:
         replayed: the number of log entries that the node's store already holds.
         resources: the participants in two-phase commit, by name.
         partners: the nodes of other clusters.
-        runner_patience: how long the node waits for a silent runner of a step; see `Runners.patience`.
-        around_steps: returns a context that is entered for each attempt at a workflow's step. It gets the node, the
-            actor and the step's name.
+        runner_patience: the seconds that the node waits before it repeats a workflow step whose process has stopped
+            answering; see `Runners.patience`.
+        around_steps: returns a context manager that wraps one attempt at a workflow step. It is called with the node,
+            the actor and the step's name.
     """
 
     def __init__(
@@ -377,7 +394,10 @@ class Member(LocalNode):
         self.system = self.actors
 
     def _prepare(self) -> None:
-        """Hook `around_steps` into the workflow engine before the node's parts start. Subclasses add to this."""
+        """Make the workflow engine wrap each attempt at a step in the constructor's argument `around_steps`.
+
+        This is called before the node's components start. Subclasses extend it with their own preparations.
+        """
         observer, watch = self.wiring.hosting.actors._workflows.engine.telemetry, self._around_steps
         usual = observer.attempt
 

@@ -117,7 +117,10 @@ class Witness:
     # ------------------------------------------------------------ answers
 
     def answered(self, operation: Operation) -> None:
-        """Check an operation whose customer has just got the answer."""
+        """Check that a successful operation is in the committed log when its customer gets the answer.
+
+        The answer says which entry of each account the operation is. Raises Violation if the committed entry differs.
+        """
         for name, length in operation.seen.items() if operation.is_done and operation.effects else ():
             book = self.books[name]
             if len(book) < length or book[length - 1][0] != operation.number:

@@ -50,7 +50,7 @@ def run_bank(
 
 
 class BankSimulation(ClusterSimulation):
-    """A bank in virtual time. Call `run` once."""
+    """Simulates a cluster whose actors are bank accounts, under random operations and faults. Call `run` once."""
 
     def __init__(self, seed: int, nodes: int, plan: Plan, *, traced: bool = False) -> None:
         super().__init__(seed, nodes, plan, traced=traced)

@@ -48,11 +48,18 @@ class Cluster:
         return [node for node in self.nodes.values() if node.is_alive]
 
     def await_agreement(self) -> None:
-        """Let time pass until the nodes agree. Raises Violation if that takes three leases."""
+        """Advance virtual time until all nodes agree on the members and on the owners of the directory's partitions.
+
+        Raises Violation if that takes longer than three lease durations.
+        """
         self.world.wait(self.disagreement, 3 * LEASE)
 
     def disagreement(self) -> str:
-        """Return "" if all nodes know the same members and owners and all owners serve, or else what is missing."""
+        """Return "" if the directory is stable, or else a text that says why it is not.
+
+        The directory is stable when all nodes know the same members, they agree on which node owns each of its
+        partitions, and each owner is ready to answer for its partitions.
+        """
         directories = {node.directory.session.holdings.life: node.directory for node in self.alive}
         owners = next(iter(directories.values())).session.view.owners
         for owner in dict.fromkeys(owners):

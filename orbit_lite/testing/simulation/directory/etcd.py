@@ -121,6 +121,6 @@ class MemoryEtcd:
         return Backup(self.revision, dict(self.entries), dict(self._ttls))
 
     def restore(self, backup: Backup) -> None:
-        """Stop, and replace all data."""
+        """Stop the server, and replace its keys, leases and revision with those of `backup`."""
         self.stop()
         self.revision, self.entries, self._ttls = backup.revision, dict(backup.entries), dict(backup.ttls)

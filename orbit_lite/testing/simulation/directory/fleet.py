@@ -32,16 +32,17 @@ _CALL_INTERVAL = 50.0
 
 @dataclass(frozen=True, slots=True)
 class Phase:
-    """The cost of one phase in the simulation of a large cluster, such as a rolling upgrade.
+    """The cost of one phase, such as a rolling upgrade, in the simulation of a large cluster.
 
     Attributes:
-        seconds: the time from the phase's last event until all nodes agree and all partitions serve.
+        seconds: the time from the phase's last event until the directory is stable again: all nodes agree, and every
+            partition of the directory answers.
         leases: the same time, in lease durations.
         watched: the number of keys that etcd sent to all nodes together.
-        reports: the calls between nodes that ask for a report of placed actors.
-        lookups: the calls between nodes that ask where an actor lives.
-        placements: the most actor placements that one node keeps.
-        memory_bytes: the size of the members and placements on that node.
+        reports: the number of calls in which a node asks another node which actors it hosts.
+        lookups: the number of calls in which a node asks another node where an actor lives.
+        placements: the highest number of placements (records of where an actor lives) that any one node keeps.
+        memory_bytes: the memory that this node uses for its list of members and its placements.
     """
 
     name: str
@@ -146,7 +147,10 @@ def _placements(node: Node) -> int:
 
 
 def _size(node: Node) -> int:
-    """Return the bytes of all objects that the node's view and tables refer to; 0 on PyPy, which cannot tell."""
+    """Return the bytes of memory that a node's directory uses for the cluster's members and the actors' locations.
+
+    Return 0 on PyPy, which cannot measure objects.
+    """
     if sys.implementation.name != "cpython":
         return 0
     sizes: dict[int, int] = {}

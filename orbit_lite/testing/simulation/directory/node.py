@@ -67,7 +67,11 @@ class Node:
         self.refusal = reason
 
     def runs(self, actor: AddressableReference, epoch: int, now: float) -> bool:
-        """Return whether the actor could run a call here, or is still in `on_deactivate` after a lost lease."""
+        """Return whether code of the actor may be running on this node.
+
+        That is so if the directory lets this node run the actor under `epoch`, the number of its activation. It is also
+        so shortly after the node has lost its lease, while the actor may still be in `on_deactivate`.
+        """
         ending, until = self._ending
         return self.is_alive and (self.directory.epoch_of(actor) == epoch or (actor in ending and now < until))
 

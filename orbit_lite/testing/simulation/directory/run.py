@@ -121,16 +121,20 @@ class _DirectorySimulation(Driver):
         return node
 
     def _visit(self, seconds: float) -> None:
-        """Let a further node join for a while. It takes partitions over, and calls all actors."""
+        """Start an extra node, and shut it down after a little more than `seconds`.
+
+        Meanwhile the node takes over some partitions of the directory from the other nodes, and calls all actors.
+        """
         node = self._start(NodeId(f"v{len(self._processes)}"))
         for actor in self._cluster.actors:
             self.world.after(1.0, self._cluster.call, node, actor)
         self.world.after(seconds + LEASE / 3, node.spawn, node.shut_down)
 
     def _delay_grants(self) -> None:
-        """Deactivate and call all actors while lookups of their placement are slow.
+        """Deactivate all actors and call them again, while the directory's answers to lookups are delayed.
 
-        The answers that grant the new placements then arrive only after the next change of the partitions' owners.
+        Each call makes the directory assign its actor to a node anew. Because of the delay, the answer with that
+        assignment arrives only after the directory's partitions have changed their owners again.
         """
         self._network.lookup_lag = LEASE / 5
         self.world.after(0.1, setattr, self._network, "lookup_lag", 0.0)

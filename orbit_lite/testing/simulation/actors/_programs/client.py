@@ -31,7 +31,7 @@ _REQUEST_TIMEOUT, _FOREVER = 10.0, 1e6
 
 @contextmanager
 def virtual_clock(world: World) -> Iterator[None]:
-    """Give clients the world's clock."""
+    """Within the block, make the modules of `OrbitClient` read the simulation's clock instead of `monotonic`."""
     with ExitStack() as patches:
         for module in (client, nodes, _transactions):
             patches.enter_context(patch.object(module, "monotonic", lambda: world.now))
@@ -39,7 +39,7 @@ def virtual_clock(world: World) -> Iterator[None]:
 
 
 class Clients:
-    """A process with one client for each node."""
+    """A simulated process that holds one `OrbitClient` for each node, connected to that node."""
 
     def __init__(self, network: Network[Member]) -> None:
         self.process = Process(network.world, "clients")
@@ -48,7 +48,7 @@ class Clients:
         self._services: WeakKeyDictionary[Member, TransactionsService] = WeakKeyDictionary()
 
     def of(self, node_id: NodeId) -> client.OrbitClient:
-        """Return the client of a node. Call this in the process."""
+        """Return the `OrbitClient` that is connected to this node. Call this only from code in `self.process`."""
         if node_id not in self._clients:
             line: Any = _Line(self, node_id)
             entrance = nodes.Nodes(line.url, line, lambda _: line, _REQUEST_TIMEOUT)
@@ -65,7 +65,10 @@ class Clients:
 
 
 class _Line:
-    """A stand-in for the pool, the channel and the peer of a client. It sends calls over the simulated network."""
+    """Connects an `OrbitClient` to one node over the simulated network, in place of gRPC.
+
+    This one object stands in for the client's connection pool, its channel, and its record of the node.
+    """
 
     policy = SimpleNamespace(failover=FAILOVER)
 
@@ -86,7 +89,7 @@ class _Line:
         return self
 
     def _renew_metadata(self) -> None:
-        """Simulated calls have no metadata."""
+        """Do nothing. A real pool recomputes the metadata of its calls here, but simulated calls have none."""
 
     def must_resend(self, *_: object) -> bool:
         return False

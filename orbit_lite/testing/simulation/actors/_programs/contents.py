@@ -42,7 +42,8 @@ class Contents:
     """The saved state and collections of an actor in a random program.
 
     Attributes:
-        notes: the numbers of the changes that leave the state alone.
+        notes: the numbers of the changes of the kind "note". Such a change only appends to this list, and does not
+            touch `state`.
     """
 
     state: Changes
@@ -52,9 +53,11 @@ class Contents:
 
 
 async def edit(actor: Contents, number: int, kind: str, key: int) -> None:
-    """Make one edit to an actor, and append the change's number to its state. `Model.apply` does the same in a model.
+    """Make one edit of the kind `kind` to an actor, and append `number` to the list of changes in the actor's state.
 
-    Nothing awaits between the edit and the appending of the number.
+    `number` identifies the change. There is no await between the edit and the append, so no other task sees only one of
+    them. The kinds "note" and "erase" append nothing to the state. `Model.apply` makes the same edit to the expected
+    contents.
     """
     value = None
     match kind:
@@ -98,7 +101,12 @@ def _edit_at_once(actor: Contents, number: int, kind: str, key: int) -> None:
 
 
 async def look(actor: Contents, kind: str, key: int, check: _Check) -> None:
-    """Read one of an actor's collections, and pass the result to `check` with the equivalent read of the model."""
+    """Read from one of an actor's collections, and have the result checked.
+
+    Args:
+        kind: the kind of read, such as "get" or "range".
+        check: called with the result, and with a function that computes the expected result from a `Model`.
+    """
     is_reversed = key % 2 == 1
     match kind:
         case "get":
@@ -121,9 +129,10 @@ async def look(actor: Contents, kind: str, key: int, check: _Check) -> None:
 
 
 async def _follow(items: Any, keys: range, rows: Callable[[Model], Mapping[int, object]], check: _Check) -> None:
-    """Iterate over a scan of a collection, and check each item against the model's next item at that moment.
+    """Iterate over a scan of an actor's collection, and check each item that it yields.
 
-    Other tasks may run between two items.
+    Other tasks may change the collection between two items. So each item is compared with the item that comes next in
+    the expected contents (the `Model`) at that moment.
     """
 
     def first(model: Model) -> object:

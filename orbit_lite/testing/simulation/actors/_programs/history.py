@@ -29,13 +29,15 @@ class Transact:
     """The record of one call of `transact`.
 
     Attributes:
-        outer: the transaction function in which this call is nested, if any.
-        keys: the actors that the transaction may lock.
-        barred: the transaction ids that `outcome` has reported as not committed during this call.
+        outer: the execution of the enclosing transaction's function, if this call is nested.
+        keys: the keys of the actors that the transaction may lock.
+        barred: the transaction ids that `outcome` has reported as not committed during this call. This call must not
+            commit under them afterwards.
         end: when the call returned or raised.
-        has_yielded: whether the call raised a retryable abort, so that its method may run again.
-        may_go_on: whether the call was cancelled, perhaps during its commit. The call of its method then waits for the
-            commit.
+        has_yielded: whether the call raised a retryable TransactionAborted. The actor's method that made the call may
+            then run again.
+        may_go_on: whether the call was cancelled after its function had returned, so that the commit may still be under
+            way. The actor's method that made the call then answers its own caller only after that commit.
     """
 
     step: Step
@@ -75,8 +77,8 @@ class Call:
     """The record of one call of an actor.
 
     Attributes:
-        run: the execution of a transaction's function that the call belongs to.
-        veto: why the call must not take effect, or "".
+        run: if the call is part of a transaction, the record of that execution of the transaction's function.
+        veto: why the call must not take effect, or "" if it may.
     """
 
     number: int
@@ -92,10 +94,11 @@ class Turn:
     """The record of one execution of an actor's method.
 
     Attributes:
-        unit: the unit to which the method's changes currently belong.
-        leaving: the unit whose value a stream has yielded, until the stream continues.
+        unit: the `Unit` (group of changes that commit together) to which the method's next changes belong.
+        leaving: while a streaming method is suspended at a `yield`, the unit of its changes before that `yield`.
         changes: the changes that the method made outside its transactions.
-        is_tainted: whether the method is read-only, and it or a concurrent reader made a change.
+        is_tainted: whether the method is read-only, but may see a forbidden change of the actor. That happens if this
+            method, or a read-only method that runs at the same time, has made a change.
         edits: the kinds of edits that the method and its tasks have tried.
     """
 
@@ -117,16 +120,23 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The method, and the transaction function within it, in which a step runs. Tasks inherit their place."""
+    """Says where a step of a random program runs. A task has the place of the step that started it.
+
+    Attributes:
+        turn: the execution of the actor's method that contains the step, or None outside methods.
+        function: the execution of the transaction function that contains the step, or None. If the step is in a method,
+            only a transaction that this method has begun counts.
+    """
 
     turn: Turn | None = None
     function: Run | None = None
 
     def transaction(self) -> tuple[Run | None, str]:
-        """Find the transaction to which a call belongs that a program makes at this place.
+        """Work out which transaction an actor call joins if a program makes the call at this place.
 
         Returns:
-            The execution of the transaction's function, or None; and why the call must not take effect, or "".
+            A pair. The first item is the execution of the transaction's function, or None if the call joins no
+            transaction. The second item says why the call must not take effect, or is "" if it may.
         """
         run, turn = self.function, self.turn
         if run is None and turn is not None and (run := turn.call.run) is not None:
@@ -145,11 +155,13 @@ class Place:
 class History:
     """Records the calls, changes and transactions of all random programs in a run, and checks the rules on them.
 
+    Each change of an actor has a unique number.
+
     Attributes:
-        is_calm: whether the run has no faults, so that only the programs themselves fail.
-        saved: the numbers of the changes in the log.
-        edits: the edit of each change, by the change's number.
-        erasable: the keys of the actors that programs may erase, so that their changes need not stay.
+        is_calm: whether the run injects no faults. Every failure must then be caused by the programs themselves.
+        saved: the numbers of the changes that are in the committed log.
+        edits: what each change does to the actor's collections or indexed fields, by the change's number.
+        erasable: the keys of the actors whose state a program may delete. Their saved changes may disappear again.
     """
 
     def __init__(self, world: World) -> None:
@@ -193,7 +205,10 @@ class History:
 
     @contextmanager
     def calling(self, step: Step, place: Place) -> Iterator[Call]:
-        """Record the caller's side of a call that the block makes, and check the error that it may raise."""
+        """Wrap a block that calls an actor, and yield the new record of that call.
+
+        If the block raises, check that the programs' behavior or a fault explains the error, and re-raise it.
+        """
         run, veto = place.transaction()
         call = self.new_call(step, run, veto)
         if run is not None:
@@ -217,7 +232,11 @@ class History:
 
     @contextmanager
     def _within(self, run: Run | None) -> Iterator[None]:
-        """Record a call or nested transaction in `run`. It must begin and end before that function ends."""
+        """Wrap a call or nested transaction that a transaction's function makes, and count it as open meanwhile.
+
+        `run` is the execution of that function. If the function has already ended, the block must raise
+        TransactionAborted. Otherwise the simulation fails.
+        """
         if run is None:
             yield
             return
@@ -265,7 +284,7 @@ class History:
 
     @contextmanager
     def turn(self, call: Call) -> Iterator[Turn]:
-        """Record the execution of a method's body, which runs in the block."""
+        """Wrap a block that runs an actor's method for `call`, and yield the new record of that execution."""
         turn = Turn(call, self._unit(f"method of {call.step.key}", call.run, call.veto))
         turn.unit.claims[call] = turn
         call.turns.append(turn)
@@ -413,8 +432,11 @@ class History:
     def committed(self, transact: Transact, number: int) -> None:
         """Record that a call of `transact` has returned a result.
 
+        The transaction's function may have run several times. Each execution has its own `Unit` (group of changes), and
+        returns the number of that unit. Only the execution whose result was returned may take effect.
+
         Args:
-            number: identifies the `Unit` (group of changes) of the execution whose result was returned.
+            number: the result that `transact` has returned.
         """
         unit = self._units[number]
         self._note(_name_of(transact.place), f"gets the result of {unit}")
@@ -428,14 +450,18 @@ class History:
             confirmed.is_confirmed = True
 
     def running_under(self, name: str) -> list[Run]:
-        """Return the executions of transaction functions with the id `name` that the cluster knows of by now."""
+        """Return the executions of transaction functions with the id `name` that have surely reached the cluster.
+
+        An execution has surely reached the cluster once one of its calls was answered, or its result was returned.
+        """
         return [run for run in self._runs if run.transact.step.id == name and (run.has_called or run.unit.is_confirmed)]
 
     def told(self, name: str, outcome: Outcome, before: list[Run]) -> None:
-        """Record what `outcome` has returned for the transaction id `name`.
+        """Record the answer to a program's question how the transaction with the id `name` has ended.
 
         Args:
-            before: the result of `running_under` at the time when `outcome` was called.
+            before: the executions of that transaction which had reached the cluster when the program asked; see
+                `running_under`. If the answer is "not committed", none of them may take effect.
         """
         self._note("outcome", f"of {name} is {outcome.result or 'not committed'}")
         if outcome.is_committed:

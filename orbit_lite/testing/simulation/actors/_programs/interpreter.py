@@ -32,10 +32,11 @@ ERRORS = (Failure, TimeoutError, ExceptionGroup, asyncio.CancelledError)
 
 @dataclass(slots=True)
 class Stage:
-    """The data that all programs of a run share.
+    """The data that all random programs of a simulation run share.
 
     Attributes:
-        moments: the saved states of the actors after each change; see `Saved`.
+        moments: the history of the saved states. Each item maps all actors' keys to their states after one committed
+            change. `Saved` fills this list.
         tasks: the tasks that the programs started and that have not ended.
     """
 
@@ -46,9 +47,11 @@ class Stage:
 
 @actor(PERFORMER)
 class Performer(Contents):
-    """The actor of random programs. Each method takes the number of a recorded call, and runs that call's steps.
+    """The actor that random programs call.
 
-    A result is the number of the method's unit, followed by the numbers of the changes in the state.
+    Each method takes the number of a call that `History` has recorded, and runs the steps of that call. It returns a
+    list. The first item is the number of the `Unit` that groups the method's changes. The other items are the numbers
+    of all changes that the actor's state contains.
     """
 
     context: ActorContext
@@ -108,8 +111,8 @@ class Interpreter:
     """Runs the steps of a random program. It has one method for each kind of step.
 
     Attributes:
-        access: makes the calls: a node, a client, or the context of `performer`.
-        performer: the actor in whose method the steps run, if any.
+        access: the object through which the steps call actors: a node, a client, or the `ActorContext` of `performer`.
+        performer: the actor in whose method the steps run, or None outside methods.
     """
 
     stage: Stage
@@ -137,7 +140,10 @@ class Interpreter:
             raise Failure from error
 
     async def look(self, step: Step) -> None:
-        """Read a collection, which must agree with the state that this task sees."""
+        """Read from one of the actor's collections, and check the result.
+
+        The actor's state lists the changes made so far. The result must be what those changes would produce.
+        """
         history, turn = self.stage.history, self.place.turn
 
         def check(found: object, read: Callable[[Model], object]) -> None:
@@ -181,7 +187,7 @@ class Interpreter:
                     history.answered(call, result[0], result[1:])
 
     async def transact(self, step: Step) -> None:
-        """Run the body as a transaction."""
+        """Run the steps within `step` as one transaction, and record how it ends."""
         history = self.stage.history
 
         async def function() -> int:
@@ -298,7 +304,10 @@ def _interrupted(work: Coroutine[Any, Any, None], moment: int, limit: asyncio.Ti
 
 
 def _defect_in(error: BaseException) -> BaseException | None:
-    """Return an error that neither a program nor a working cluster raises, or None."""
+    """Return `error` if it shows a bug, or None if it is expected. For a group, return its first unexpected error.
+
+    Expected errors are those that random programs cause on purpose, and every OrbitError except InternalError.
+    """
     if isinstance(error, BaseExceptionGroup):
         return next(filter(None, map(_defect_in, error.exceptions)), None)
     return None if isinstance(error, (OrbitError, *ERRORS)) and not isinstance(error, InternalError) else error

@@ -32,9 +32,10 @@ class Edit(NamedTuple):
     """One edit of an actor's collections or indexed fields.
 
     Attributes:
-        kind: a key of `EDITS`.
-        key: a small number: a key of the dict, a count, or a field's value.
-        is_checked: whether the actor's class had the indexes, so that uniqueness was checked.
+        kind: what the edit does, such as "put" or "append". `EDITS` lists the kinds.
+        key: the edit's argument. Depending on the kind, it is a key of the dict, a count, or a field's new value.
+        is_checked: whether the actor's class had indexes when it made the edit. Only such a class checks that the value
+            of a unique field is not taken.
     """
 
     kind: str
@@ -61,7 +62,7 @@ class Model:
     is_checked: bool = False
 
     def apply(self, number: int, edit: Edit) -> None:
-        """Make the edit of one change."""
+        """Update these expected contents with `edit`, which the change with this `number` has made to the actor."""
         match edit.kind:
             case "put":
                 self.table[edit.key] = [number]

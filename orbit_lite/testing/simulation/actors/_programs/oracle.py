@@ -12,15 +12,16 @@ from dataclasses import dataclass, field
 
 @dataclass(eq=False, slots=True)
 class Unit:
-    """A group of changes that take effect ("count") together or not at all.
+    """A group of changes that take effect together or not at all. A unit "counts" if its changes take effect.
 
     Attributes:
-        parent: the unit of the transaction function that this unit is part of.
+        parent: the unit of the enclosing transaction's function, or None.
         veto: why the unit must not count, or "" if it may.
-        is_confirmed: whether a caller has the unit's result. The unit then counts if its parent does.
-        seen: the changes that its calls have returned, which must be saved if the unit counts.
-        claims: maps each thing that may count only once, such as a transaction's id, to the execution of it that this
-            unit belongs to.
+        is_confirmed: whether a caller has received the unit's result. The unit must then count if its parent counts.
+        seen: the numbers of the changes that showed in the results of this unit's calls. If the unit counts, these
+            changes must be saved.
+        claims: the work that this unit is an execution of. Each key is something that may take effect only once, such
+            as a call or a transaction's id. The value is the execution of it that this unit belongs to.
     """
 
     number: int
@@ -39,7 +40,7 @@ class Unit:
             unit = unit.parent
 
     def forbid(self, reason: str) -> None:
-        """Note that the unit must not count. The first reason stays."""
+        """Record that this unit's changes must not take effect. If a reason was recorded before, keep that reason."""
         self.veto = self.veto or reason
 
     def objection(self) -> str:
@@ -52,11 +53,13 @@ class Unit:
 
 @dataclass(eq=False, slots=True)
 class Change:
-    """A change of an actor's state, or a scheduled call, with the units that decide whether it is saved.
+    """A change of an actor's state, or a scheduled call, with the conditions under which it is saved.
+
+    The conditions name units: groups of changes that take effect together or not at all.
 
     Attributes:
-        must: the change must be saved if any of these units counts.
-        may: the change may be saved only if one of these units counts.
+        must: the change must be saved if any of these units takes effect.
+        may: the change may be saved only if one of these units takes effect.
         may_be_gone: whether a later change may erase this change before it is saved.
     """
 

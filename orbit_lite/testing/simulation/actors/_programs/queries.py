@@ -13,10 +13,13 @@ _States: TypeAlias = Mapping[str, Changes]
 
 
 async def ask(find: Callable[..., Query[Changes]], kind: str, key: int) -> tuple[object, Callable[[_States], object]]:
-    """Run a query. Return its result, and a function that computes the expected result from plain states.
+    """Run the query that `kind` and `key` select.
 
     Args:
-        find: takes the conditions, and returns the query.
+        find: builds a query from conditions such as `tag=1`.
+
+    Returns:
+        The query's result, and a function that computes the expected result from a dict of all actors' states.
     """
     match kind:
         case "tag":

@@ -101,7 +101,11 @@ class _Node(ActorAccess):
 
 
 class _SlowRecords(RecordsMachine):
-    """Actor records that answer slowly, as a database does: entries apply during a read, and pages may be short."""
+    """A store of saved actors whose reads behave like those of a database.
+
+    A read may take time, so that further log entries are applied before it returns. It may also return fewer rows than
+    were asked for, and report that there are more.
+    """
 
     def __init__(self, random: Random) -> None:
         super().__init__()
@@ -121,7 +125,11 @@ class _SlowRecords(RecordsMachine):
 
 
 class _ProgramSimulation(ClusterSimulation):
-    """Runs random programs on a cluster. Programs are actions like faults, so shrinking drops needless programs."""
+    """Runs random programs on a simulated cluster.
+
+    The start of each program is an `Action`, just as each fault is. So when a failed run is shrunk to a smaller one,
+    programs that the failure does not need are dropped along with needless faults.
+    """
 
     _expected = ERRORS
 

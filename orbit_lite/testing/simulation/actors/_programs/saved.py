@@ -19,14 +19,15 @@ from orbit_lite.testing.simulation.actors._stored import entries_in, values_in
 
 
 class Saved:
-    """Follows the committed log, and checks the saved collections and indexes against the model.
+    """Applies each committed log entry, and compares the saved collections and indexes with the expected contents.
 
     Args:
         indexed: the fields that have an index.
 
     Attributes:
-        moments: the states of all saved actors by key, once for each entry that changed a state.
-        lacking: the keys of the actors that lack an index.
+        moments: the history of the saved states. Each log entry that changes a state adds one item, which maps the keys
+            of all saved actors to their states.
+        lacking: the keys of the saved actors that are not entered in all indexes yet.
     """
 
     def __init__(self, world: World, history: History, indexed: Sequence[Field]) -> None:
@@ -79,9 +80,10 @@ class Saved:
         return model_of(state.numbers, self._history.edits)
 
     def _check_slugs(self, before: dict[str, Changes], states: dict[str, Changes]) -> None:
-        """Check that no actor has taken the unique slug of another actor.
+        """Check that a log entry has not given an actor the `slug`, a unique field, that another actor has.
 
-        A class without the index may take any slug, also later in the same entry.
+        An earlier version of the actor's class has no unique index, and may set any slug. It may even take a slug that
+        another actor has just taken in the same log entry. So the slugs that it sets in this entry are ignored.
         """
         kept = {key for key, state in before.items() if key in states and states[key].slug == state.slug}
         checked = {key for key, state in states.items() if key not in kept and self._model(state).is_checked}

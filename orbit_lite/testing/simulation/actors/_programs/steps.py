@@ -53,7 +53,8 @@ class Step:
         body: the steps within this step.
         key: the key of the actor that the step calls.
         id: the id of the step's transaction.
-        variant: the kind of edit, read or query. Its key is in `count`.
+        variant: for a step that edits, reads or queries, which kind of edit, read or query it makes. `count` then holds
+            the argument, such as the dict key to read.
     """
 
     kind: str
@@ -90,10 +91,10 @@ def draw_program(random: Random, weights: Mapping[str, float], ids: tuple[str, .
 
 @dataclass(frozen=True, slots=True)
 class _Scope:
-    """The place in a program for which a step is drawn.
+    """Describes what encloses the step that is being drawn for a random program.
 
     Attributes:
-        ids: the transaction ids that no enclosing transaction uses.
+        ids: the ids that a new transaction may take here. The ids of the enclosing transactions are left out.
         key: the key of the actor whose method contains the step, or "" outside methods.
     """
 
@@ -148,7 +149,11 @@ class _Drawing:
         return Step("look", variant=self._random.choice(_LOOKS), count=self._random.randrange(6))
 
     def _callee(self, scope: _Scope) -> _Scope:
-        """Choose an actor to call. Methods mostly call later keys, since a cycle of calls may wait for its timeout."""
+        """Choose an actor to call, and return the scope of the called method.
+
+        A method mostly calls actors whose keys sort after its own actor's key. That makes cycles of calls rare, which
+        matters because a cycle may block until its timeout.
+        """
         keys = [key for key in KEYS if key > scope.key]
         if not keys or scope.is_forgotten or self._random.random() < 0.02:
             keys = list(KEYS)
@@ -206,7 +211,10 @@ class _Drawing:
         return Step("catch", (step,)) if is_caught else step
 
     def _forgotten(self, scope: _Scope) -> tuple[Step, ...]:
-        """Return the body of a task that nobody awaits. Many bodies try several times to change the state."""
+        """Return random steps for a task that nobody awaits.
+
+        Within an actor's method, these steps often try to change the actor's state several times, with pauses between.
+        """
         if scope.key and self._random.random() < 0.4:
             pauses = [Step("sleep", seconds=self._seconds()) for _ in range(4)]
             return tuple(Step("catch", (pause, self._write(scope), self._look())) for pause in pauses)

@@ -51,11 +51,11 @@ class Model:
     """Tracks what the simulated workflows do and save, and checks `WORKFLOW_RULES`.
 
     Attributes:
-        runs: the saved row of each run, by id.
+        runs: the saved row of each workflow run, by id.
         cancelled: the ids of the runs that a caller has begun to cancel.
         signalled: for each run, when each of its signals was confirmed, in Unix milliseconds.
-        patience: the seconds for which a process must be silent before its steps begin again. It is infinite if no
-            process can be silent that long.
+        patience: the seconds for which a process that runs a step must fail to answer before another process may begin
+            that step again. It is infinite if the simulation's faults never silence a process for that long.
     """
 
     def __init__(self, world: World) -> None:
@@ -108,7 +108,13 @@ class Model:
 
     @contextmanager
     def function(self, name: str, *, is_in_race: bool) -> Iterator[None]:
-        """Note that the function of an outside step runs in this block."""
+        """Wrap one execution of an outside step: a workflow step that is a plain function, not an actor's method.
+
+        The simulation fails if the step begins again without a reason, while the process that began it before is alive.
+
+        Args:
+            is_in_race: whether the step is part of a race, which may cancel it.
+        """
         world = self._world
         earlier = self._functions.get(name)
         if earlier is not None and earlier.process.is_alive and not earlier.has_failed:
@@ -128,7 +134,10 @@ class Model:
             function.is_running = False
 
     def end_attempt(self, name: str) -> None:
-        """Note that the running process has got the result of a step."""
+        """Note that the current simulated process has received the result of the step `name`.
+
+        If another process has run the step's function, count that case in the run's coverage.
+        """
         function = self._functions.get(name)
         if function is not None and function.process is not asyncio.get_running_loop():
             self._world.coverage["outcome taken over"] += 1

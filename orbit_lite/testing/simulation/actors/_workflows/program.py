@@ -54,7 +54,7 @@ def _draw(random: Random, name: str, depth: int, *, has_signals: bool) -> list[A
 
 
 def waits_in(plan: list[Any]) -> Iterator[None]:
-    """Yield once for each signal that a plan may take."""
+    """Yield None once for each step of a workflow's plan that waits for a signal, including nested steps."""
     for kind, _, *details in plan:
         if kind in ("wait", "timed"):
             yield
@@ -63,7 +63,7 @@ def waits_in(plan: list[Any]) -> Iterator[None]:
 
 
 class Refusal(Exception):
-    """A step fails on purpose."""
+    """The error that a simulated workflow step raises on purpose."""
 
 
 @dataclass
@@ -100,7 +100,15 @@ class Worker:
 
     @workflow
     async def work(self, name: str, rounds: list[Any], signals: list[int], is_endless: bool) -> list[int]:
-        """Run the plan `rounds[0]`, and start over with the rest. Return the signals that the run has taken."""
+        """The workflow: run the steps of the plan `rounds[0]`, then call `start_over` with the remaining plans, if any.
+
+        Args:
+            signals: the signals that earlier rounds of this run have received.
+            is_endless: whether the run waits forever after its last plan, until it is cancelled.
+
+        Returns:
+            All signals that the run has received.
+        """
         is_cancelled = True
         try:
             await self._follow(rounds[0], 0, signals := list(signals))
@@ -167,7 +175,7 @@ class Worker:
         return self._model.new_number()
 
     async def refuse(self, name: str, before: int) -> None:
-        """Change the state, and fail."""
+        """Append the step's name to the state, as `mark` does, and then raise `Refusal`."""
         await self.mark(name, before)
         raise Refusal(name)
 

@@ -73,7 +73,11 @@ def run_workflows(
 
 
 class _WorkflowSimulation(ClusterSimulation):
-    """Runs random workflows on a cluster. Launches are actions like faults, so shrinking drops needless runs."""
+    """Runs random workflows on a simulated cluster.
+
+    The launch of each workflow is an `Action`, just as each fault is. So when a failed simulation is shrunk to a
+    smaller one, workflows that the failure does not need are dropped along with needless faults.
+    """
 
     _expected = (Refusal,)
 
