@@ -10,10 +10,12 @@ from orbit_lite.model.identifiers import AddressableReference
 
 @dataclass(frozen=True, slots=True)
 class Topic:
-    """What a subscriber follows: the result of an actor's read-only method, or the actor's events if `method` is empty.
+    """The subject of a subscription: either the result of an actor's read-only method, or the actor's events.
 
     Attributes:
-        after: where the events begin: a cursor, "now", or empty for the oldest event that is kept.
+        method: the read-only method whose result the subscriber follows. Empty for a subscription to events.
+        after: where a subscription to events starts. A cursor (a position in the actor's events) starts after that
+            position, and "now" starts with the next event. An empty string starts with the oldest stored event.
     """
 
     actor: AddressableReference

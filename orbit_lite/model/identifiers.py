@@ -53,10 +53,13 @@ def _check_text(what: str, text: object) -> None:
 
 
 class _Hashed:
-    """A base class with slots for cached hashes. They are not fields, because string hashes differ between processes.
+    """A base class for frozen dataclasses that cache their hash, because each actor call hashes them many times.
 
-    Each actor call looks up its actor and its nodes in dicts many times. So the slot `_hash` holds a built-in method
-    that returns the hash, and serves as `__hash__`.
+    The slot `_hash` holds a built-in method that returns the hash. The decorator `_hashed` installs that slot as the
+    class's `__hash__`, so hashing runs no Python code.
+
+    The caches are slots and not dataclass fields, so that pickles leave them out: the hash of a string differs between
+    processes.
     """
 
     __slots__ = ("_checksum", "_hash", "_node_fields")
@@ -66,9 +69,9 @@ class _Hashed:
 
 
 def _hashed(cls: type[_Kind]) -> type[_Kind]:
-    """Class decorator that makes a `_Hashed` dataclass use its cached hash.
+    """Make a dataclass that derives from `_Hashed` use its cached hash as `__hash__`. This is a class decorator.
 
-    Copies and pickles of its instances go through `__init__`, which fills the cache.
+    It also makes copying and unpickling call `__init__`. Otherwise the new instance would have no cached hash.
     """
     cls.__hash__ = vars(_Hashed)["_hash"]  # type: ignore[method-assign]
     cls.__setstate__ = lambda self, state: self.__init__(*state)  # type: ignore[attr-defined]
@@ -78,10 +81,12 @@ def _hashed(cls: type[_Kind]) -> type[_Kind]:
 @_hashed
 @dataclass(frozen=True, slots=True, order=True)
 class NodeId(_Hashed):  # noqa: PLW1641  # see `_hashed`
-    """A cluster member: a key that is unique within a namespace.
+    """The id of a cluster member: a namespace, and a key that is unique within that namespace.
 
-    Text form (Orbit-RS Display): `(namespace:key)`. The key may contain ':', the namespace may not. Peers may wrap the
-    text form in more parentheses, so a namespace must not begin with '(' and a key must not end with ')'.
+    The text form is `(namespace:key)`, as in Orbit-RS. The key may contain ':', but the namespace may not.
+
+    Peers sometimes put extra parentheses around the text form, and `parse` strips them all. So a namespace must not
+    begin with '(', and a key must not end with ')'.
     """
 
     key: str
@@ -399,11 +404,13 @@ class TransactionId:
 
 
 class ActorCaches:
-    """Empties the process's caches of actors' names and homes when most of the cached actors are no longer active.
+    """Empties this process's caches about actors after many actors were deactivated, to free their memory.
+
+    These caches hold actor references, and the nodes on which actors run.
 
     Attributes:
         generation: grows each time that the caches are emptied.
-        clears: a function for each cache, which empties it.
+        clears: one function for each cache, which empties that cache.
     """
 
     def __init__(self) -> None:
@@ -411,7 +418,12 @@ class ActorCaches:
         self.clears: list[Callable[[], None]] = [_referred_once.cache_clear]
 
     def note_deactivation(self, active: int) -> None:
-        """Count a deactivated actor, and empty the caches once such actors far outnumber the `active` ones."""
+        """Count one deactivated actor, and empty the caches if many were deactivated since the last emptying.
+
+        Args:
+            active: the number of actors that are still active. The caches are emptied once the count of deactivations
+                exceeds this number by more than 1,000.
+        """
         self._deactivated += 1
         if self._deactivated > 1_000 + active:
             self.generation, self._deactivated = self.generation + 1, 0

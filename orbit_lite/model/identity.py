@@ -91,7 +91,10 @@ class Identity:
 
     @property
     def _is_shared(self) -> bool:
-        """Whether this is the wildcard identity that all nodes of a cluster without Raft share."""
+        """Whether this identity stands for any node, and not for one particular node.
+
+        Its name is `*`. The nodes of a cluster without Raft can all share one certificate with this identity.
+        """
         return self.name == ANY_NODE and self.roles == {Role.NODE}
 
     @property

@@ -13,10 +13,11 @@ __all__ = ["STRICT", "kind_of", "parse_json", "parse_strictly", "write_json"]
 
 
 def parse_json(text: str | bytes, **options: Any) -> Any:
-    """Return `json.loads(text, **options)`. Raises ValueError and RecursionError as that does.
+    """Return `json.loads(text, **options)`. Raises ValueError and RecursionError, as `json.loads` does.
 
-    PyPy's parser may put a single byte of a character into its error message, which then cannot be formatted or logged.
-    So that error neither leaves this function nor stays as a cause.
+    On PyPy, a `JSONDecodeError` is replaced by a new error with a fixed message. PyPy's own message may contain one
+    byte of a multi-byte character, and then it cannot be formatted or logged. For the same reason, the original error
+    is not chained to the new error.
     """
     try:
         return json.loads(text, **options)
@@ -68,7 +69,10 @@ def _refuse_value(value: object) -> NoReturn:
 
 
 def kind_of(value: Any) -> str:
-    """Return the name of a value's class for an error message, plus the class's `_orbit_advice` if it has one."""
+    """Return the name of a value's class, for use in an error message.
+
+    A class may define the attribute `_orbit_advice`, a hint for the user. That hint follows the name, in parentheses.
+    """
     cls = type(value)
     return f"{cls.__name__} ({value._orbit_advice})" if hasattr(cls, "_orbit_advice") else cls.__name__
 

@@ -53,7 +53,10 @@ class InvocationReason(enum.Enum):
 
 
 class Attempt(enum.IntEnum):
-    """What is known about earlier attempts of a call. A durable actor applies a repeated call only once."""
+    """Says whether a request may repeat a call that has already run, as after a lost reply.
+
+    A durable actor recognises a repeated call by its id, and applies it only once. Other actors cannot recognise it.
+    """
 
     FIRST = 0
     """None has run."""
@@ -103,12 +106,13 @@ class InfoResponse:
 
 @dataclass(slots=True, unsafe_hash=True)  # a frozen one would take three times as long to create
 class InvocationRequest:
-    """A request to call a method of an actor. Never mutated.
+    """A request to call a method of an actor. Instances are never mutated.
 
     Attributes:
-        arguments: a JSON array of raw values, or of `{"value", "type_name"}` objects.
-        transaction: the transaction to which the call belongs. With it, the call's result is a `Tentative`.
-        call_id: identifies the call across its attempts; empty if there is only one attempt.
+        arguments: a JSON array. Its items are plain values, or objects with the keys "value" and "type_name".
+        transaction: the transaction to which the call belongs, if any. Such a call returns a `Tentative`: its result
+            together with the actor's lock and uncommitted change.
+        call_id: an id that is the same in all attempts of the call. Empty for a call that is never retried.
     """
 
     reference: AddressableReference
@@ -121,7 +125,11 @@ class InvocationRequest:
 
 
 def is_internal(request: InvocationRequest) -> bool:
-    """Return whether only a node may make the call: it is scheduled, or for a two-phase commit or a workflow."""
+    """Return whether the request is of a kind that only nodes may send, and clients may not.
+
+    These are scheduled calls and the calls that they cause, the prepare requests of a two-phase commit, and the calls
+    that control workflows.
+    """
     return is_scheduled(request.call_id) or request.method in (PREPARE, WORKFLOW)
 
 

@@ -47,7 +47,13 @@ class NodeCapabilities:
 
 @dataclass(frozen=True, slots=True)
 class NodeLease:
-    """How long a node's description is valid (aware UTC datetimes), and the token that proves who renews it."""
+    """A node's lease, which says how long the node's description stays valid.
+
+    Attributes:
+        expires_at: when the lease ends, as a timezone-aware UTC datetime.
+        renew_at: when the node should renew the lease, in the same form.
+        challenge_token: a secret with which the node proves its identity when it renews the lease.
+    """
 
     node_id: NodeId
     expires_at: datetime

@@ -45,15 +45,17 @@ class TransactionContext:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Held:
-    """The lock and the uncommitted change that an attempt of a transaction has at one actor.
+    """The lock and the uncommitted change that one attempt of a transaction has at one actor.
 
     Attributes:
         home: the node that has locked the actor.
-        lock: identifies the attempt's locks on that node. A new number shows that the locks were lost in between.
+        lock: a number that identifies the attempt's locks on that node. If two replies from the node have different
+            numbers, the node has lost the locks between those replies.
         change: the attempt's changes to the actor so far; None if the actor is not durable.
-        turn: counts the attempt's calls there, because replies may overtake each other. It is 0 for a call that failed,
-            and so left the actor as it was.
-        flaw: why the transaction must not commit, even if its function catches the call's error.
+        turn: the position of the call among the attempt's calls at the actor. Replies may arrive out of order, and the
+            highest `turn` has the latest `change`. It is 0 if the call failed, and so did not change the actor.
+        flaw: a reason why the transaction must not commit, even if the transaction's function catches the call's error.
+            Empty if there is none.
     """
 
     home: NodeId
@@ -64,9 +66,10 @@ class Held:
 
 
 class HeldOutside(Held):
-    """A transaction's lock and change at an actor of another cluster.
+    """A transaction's lock and uncommitted change at an actor of another cluster.
 
-    Its `change` must not enter this cluster's log.
+    The actor's state belongs to that other cluster. So the coordinator must not write `change` to its own cluster's
+    log.
     """
 
     __slots__ = ()

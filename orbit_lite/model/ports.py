@@ -129,7 +129,16 @@ class InvocationHandler(Protocol):
     async def handle(
         self, request: InvocationRequest, *, source: NodeId | None, attempts: int = 0, timeout: float | None = None
     ) -> JsonText:
-        """Run the invocation here or forward it, and return the method's result. Raises OrbitError."""
+        """Run the invocation on this node, or forward it to the actor's node. Return the method's result as JSON.
+
+        Args:
+            source: the node that has sent the invocation, or None if the sender has not named itself.
+            attempts: how often the invocation was forwarded before.
+            timeout: the most seconds to wait for the result. None means the configured default.
+
+        Raises:
+            OrbitError: the invocation has failed.
+        """
         ...
 
 
@@ -173,11 +182,13 @@ class PassingHandler(Protocol):
     def pass_on_at_once(
         self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
-        """Fast path: forward a short invocation that no node has forwarded before, through `pass_on`.
+        """Try a fast path that forwards an invocation to the actor's node, by calling `pass_on`.
+
+        Use this only for a small invocation that no node has forwarded before.
 
         Returns:
-            The awaitable result, which the caller must await before anything else. None if nothing has started; then
-            the caller uses `handle`.
+            An awaitable for the method's result. The caller must await it before it awaits anything else. Or None if
+            the fast path does not apply: nothing was sent, and the caller must call `handle` instead.
         """
         ...
 
@@ -190,7 +201,11 @@ class TransactionHandler(Protocol):
         ...
 
     async def status(self, transaction_id: str) -> tuple[TransactionState, tuple[AddressableReference, ...]] | None:
-        """Return the state and participants of the transaction with this bare id, or None when it is unknown here."""
+        """Return the state and the participants of a transaction, or None if this node does not know the transaction.
+
+        Args:
+            transaction_id: only the field `id` of the `TransactionId`, without the coordinator's name.
+        """
         ...
 
 

@@ -75,7 +75,10 @@ class NodeLeave:
 
 
 class LiteKind(enum.StrEnum):
-    """The kinds of our own entries that every version knows. Any other kind is the name of a state machine."""
+    """The built-in values of `LiteCommand.kind`, which every release of orbit-lite understands.
+
+    A command with any other `kind` goes to the state machine of that name.
+    """
 
     DATA = "data"  # the only state machine that earlier versions offered
     NOOP = "noop"
@@ -90,13 +93,17 @@ is_kind = re.compile(KIND).fullmatch
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class LiteCommand:
-    """The command in orbit-lite's own log entries: opaque data from a client session.
+    """The command in a log entry that orbit-lite has written: opaque bytes for a state machine.
+
+    A *session* is a numbered series of one client's commands. The cluster remembers their results, to recognise
+    retries.
 
     Attributes:
-        kind: the name of the state machine that applies it, or one of the built-in kinds in `LiteKind`.
-        client: identifies the session.
-        seq: the number of the proposal within the session, a uint64.
-        since: a log index that was applied when the session began, so the session has no entry before it; a uint64.
+        kind: the name of the state machine that applies the command, or one of the built-in kinds in `LiteKind`.
+        client: the name of the session.
+        seq: the command's number within the session, a uint64.
+        since: a log index that was already applied when the session began, a uint64. No command of the session has a
+            lower index. This lets the cluster tell a new session from a session that it has forgotten.
     """
 
     kind: str

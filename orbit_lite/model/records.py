@@ -60,7 +60,10 @@ def delivery_id(number: int, due: int, attempts: int) -> str:
 
 
 def is_scheduled(call_id: str) -> bool:
-    """Return whether the id is that of a scheduled call's delivery, or of a call that it has caused."""
+    """Return whether a call id belongs to a scheduled call, or to a call that was made while a scheduled call ran.
+
+    Such ids begin with "@".
+    """
     return call_id.startswith("@")
 
 
@@ -109,11 +112,12 @@ class Life:
     """The result of claiming an actor: the epoch of its new activation, and the contents of its saved record.
 
     Attributes:
-        version: counts the commits; 0 if there is no record.
+        version: the number of commits to the record; 0 if there is no record.
         state: the state as the actor's class wrote it; None if none is saved.
-        repeated: the results of calls that arrived twice in earlier activations, by call id. These are the last
-            MOST_REPEATED results, unless they are older than ANSWERS_KEPT.
-        spaces: the actor's spaces (sets of rows) that have rows, a floor or a header, by name.
+        repeated: the results of calls that arrived twice in earlier activations, by call id. It has the latest
+            `MOST_REPEATED` such results at most, and none older than `ANSWERS_KEPT` seconds.
+        spaces: a summary of each of the actor's spaces, by name. A space is the set of rows of one of the actor's
+            collections. A space is left out if it has no rows and no metadata (`Space.floor`, `Space.header`).
         index_keys: the actor's keys in indexes, as they are stored.
     """
 
@@ -160,23 +164,26 @@ class Carried(NamedTuple):
 class Change:
     """What a commit does to one actor.
 
+    An activation begins with a *claim* (`Records.claim`), which gives it a new epoch and the actor's saved record.
+
     Attributes:
         epoch: the epoch of the actor's activation.
         read: the version of the record on which the change builds.
-        version: the version afterwards. It equals `read` for an actor that was only read, whose record must not have
-            changed.
-        state: the new state. None deletes the record and its rows, and ends the activation; the answers stay.
-        answers: results by call id, which `Records.answer` finds. The result of a failed call is a `Failure`, and so is
-            a result that does not fit into an entry of the log. There may be millions of answers, so a claim does not
-            return them.
-        repeated: the results of the few calls that arrived twice. Each later activation gets them from its claim,
-            because the first attempt of such a call may still be in flight, and must not run any more.
+        version: the record's version after the change. It equals `read` if the actor was only read. The commit then
+            only checks that the record still has that version.
+        state: the new state. None deletes the record and its rows, and ends the activation. Saved `answers` remain.
+        answers: the results of calls, by call id, so that `Records.answer` can answer a retry. A `Failure` stands for
+            a failed call, and for a result that is too large for a log entry. A claim does not return these results,
+            because an actor may have millions of them.
+        repeated: the results of the few calls that arrived twice. A claim returns these results to each later
+            activation. The first attempt of such a call may still be in flight, and must not run when it arrives.
         later: calls to schedule. Each replaces the scheduled call of the same name.
         cancelled: the names of scheduled calls to drop.
-        spaces: changes of rows, by the name of their space. They need a new version.
-        index_keys: with a new version, all keys that the actor has afterwards. Without a new version, the change is a
-            *fill*: it replaces the actor's keys in the indexes that it names. A fill needs no claim, only the epoch and
-            version of a `SavedActor`.
+        spaces: the changes to the rows of the actor's collections, by the name of each collection's set of rows.
+            A change that has any must raise `version`.
+        index_keys: if `version` is raised, all index keys that the actor has afterwards. Otherwise the change is a
+            *fill*, which replaces the actor's keys only in the indexes that these keys name. A fill needs no claim: it
+            may use the epoch and version from a `SavedActor`, which a read returns.
     """
 
     actor: AddressableReference
@@ -199,9 +206,9 @@ class Change:
     if not TYPE_CHECKING:  # else any attribute would pass
 
         def __getattr__(self, name):
-            """Decode a field from its stored form at its first use.
+            """Decode a field at its first use: in a change that was read from storage, some fields are still encoded.
 
-            Raises ParseError for an actor that cannot be read.
+            Raises ParseError if a stored actor reference is malformed.
             """
             if name not in Change.__slots__:
                 raise AttributeError(f"'Change' object has no attribute {name!r}")
@@ -223,11 +230,12 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class NestedTransaction:
-    """A transaction with an id of its own that ran inside another transaction.
+    """A transaction that ran inside another transaction, and has its own id.
 
     Attributes:
-        result: its function's result as JSON, which the cluster remembers under the id.
-        begun: the log index that this node had applied when the attempt began.
+        result: the result of the nested transaction's function, as JSON. The cluster saves it under `id`, so that a
+            repeated transaction with this id gets the same result.
+        begun: the log index that this node had applied when this attempt of the nested transaction began.
     """
 
     id: str
@@ -237,15 +245,16 @@ class NestedTransaction:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class ChangeSet:
-    """Changes that take effect together or not at all.
+    """Changes to actors that take effect together or not at all.
 
     Attributes:
-        transaction: the transaction's id; empty for a single call.
-        result: the JSON text that the cluster remembers under that id.
-        begun: the log index that this node had applied when the attempt began. If a later entry has aborted the same
-            id, the commit is refused.
-        nested: further transactions whose ids are checked and remembered in the same way. Members that are too old for
-            them refuse the commit for good.
+        transaction: the transaction's id; empty if the changes come from a single call.
+        result: the transaction's result as JSON, which the cluster saves under the transaction's id.
+        begun: the log index that this node had applied when this attempt of the transaction began. The commit is
+            refused if a log entry after that index has aborted the transaction.
+        nested: the transactions that ran inside this transaction. Each has its own id, `result` and `begun`, which are
+            saved and checked in the same way. If members run a release that lacks nested transactions, the commit is
+            refused, and a retry does not help.
     """
 
     changes: Sequence[Change]
@@ -272,8 +281,9 @@ class TransactionEnd:
     """Reports that a node has applied the commit or abort of a transaction.
 
     Attributes:
-        index: the index of the log entry.
-        changes: the committed changes. None means that the entry aborted all attempts begun before `index`.
+        index: the index of the log entry that has committed or aborted the transaction.
+        changes: the committed changes, or None for an abort. An abort applies to all attempts of the transaction that
+            began before `index`.
     """
 
     transaction: str
@@ -282,22 +292,27 @@ class TransactionEnd:
 
 
 class Records(Protocol):
-    """The records of all durable actors of the cluster: on this node, or behind a connection.
+    """The interface to the saved records of all durable actors of the cluster.
 
-    Every coroutine may raise OrbitError. Reads see at least what this node has claimed and committed.
+    An implementation may keep the records on this node, or reach them over a connection. Every coroutine may raise
+    OrbitError. A read always sees the effects of this node's own earlier calls of `claim` and `commit`.
     """
 
     @property
     def index(self) -> int:
         """The log index to use as `ChangeSet.begun` for a transaction that begins now.
 
-        It may lag behind the log, but every later abort has a higher index.
+        It may be lower than the log's latest index. That is safe, because an abort that is written from now on still
+        gets a higher index, and so still prevents the transaction's commit.
         """
         ...
 
     @property
     def reports_commits(self) -> bool:
-        """Whether `on_transaction` notifies every node of commits. If not, coordinators notify the actors' nodes."""
+        """Whether the listeners of `on_transaction` learn of a commit on every node, whichever node has made it.
+
+        If False, a transaction's coordinator must itself notify the nodes that host the transaction's actors.
+        """
         ...
 
     def now(self) -> int:
@@ -324,63 +339,72 @@ class Records(Protocol):
         ...
 
     async def _peek(self, actor: AddressableReference) -> Life | None:
-        """Return the actor's latest epoch and record as far as this node knows, without claiming the actor.
+        """Return the actor's latest epoch and record as far as this node knows, without calling `claim`.
 
-        If the actor has neither a record nor a claim, the epoch is UNCLAIMED.
+        For a new actor, which has no record and was never claimed, the epoch is the placeholder `UNCLAIMED`.
 
         Returns:
-            None if the actor must be claimed: an operator or a two-phase commit has locked it, or it is new and not all
-            members know `_create`.
+            None if the caller must use `claim` instead. That is so if an operator or a two-phase commit has locked the
+            actor. It is also so if the actor is new, and some member runs a release that lacks `_create`.
         """
         ...
 
     async def _create(self, change: Change) -> int:
-        """Commit the first change of a new actor without a claim (epoch UNCLAIMED), and return the actor's real epoch.
+        """Commit the first change of a new actor without calling `claim` first, and return the actor's epoch.
 
-        Raises the same errors as `commit`. The change is refused if the actor has a record or a claim, or an answer
-        under one of the change's call ids.
+        The change must have the placeholder `UNCLAIMED` as its epoch. It is refused if the actor is not new after all:
+        the actor has a record, has been claimed, or has a saved result for one of the calls in the change.
+
+        Raises the same errors as `commit`.
         """
         ...
 
     def is_alive(self, actor: AddressableReference, epoch: int) -> bool:
-        """Return whether this is the actor's latest epoch, as far as this node knows.
+        """Return whether `epoch` is still the actor's latest epoch, as far as this node knows.
 
-        Remote records return True if they do not know yet, and look it up for the next call.
+        This never waits. An implementation that would have to ask another process returns True for now. It asks in the
+        background, so that a later call gets the right answer.
         """
         ...
 
     async def begin(self, transaction: str, first: int | None = None) -> Outcome | int:
-        """Prepare an attempt of a transaction: return the log index for its `ChangeSet.begun`.
+        """Begin an attempt of a transaction, and return the log index to use as its `ChangeSet.begun`.
 
         If a transaction with this id has already committed, return its outcome instead.
 
         Args:
-            first: for a retry, the index that the first attempt got.
+            first: for a retry, the index that this method returned for the first attempt.
 
         Raises:
-            TransactionAborted: a final `settle` has answered "not committed" since the first attempt. It is not
-                retryable.
+            TransactionAborted: since the first attempt began, `settle` with `is_final=True` has reported that the
+                transaction did not commit. That answer must stay true, so the transaction cannot be retried.
         """
         ...
 
     def commit(self, changes: ChangeSet) -> Awaitable[None]:
-        """Start making changes durable. Changes to one actor take effect in the order of the calls.
+        """Start to save the changes. Changes to one actor take effect in the order in which `commit` was called.
 
-        The result completes when they are durable and applied on this node; it need not be awaited. It raises
-        CommitRefused when nothing has changed, and StateUnknown when the outcome is unknown. A transaction whose id has
-        committed before is refused, too; `recall` then has its outcome. UniqueViolation is the CommitRefused for a
-        unique key that another actor has.
+        The returned awaitable completes when the changes are durable and applied on this node. The commit goes on even
+        if nobody awaits it. The errors below are raised by that awaitable.
+
+        Raises:
+            CommitRefused: the commit was refused, so none of the changes took effect. One cause is that a transaction
+                with the same id has committed before; `recall` then returns its outcome.
+            UniqueViolation: a kind of CommitRefused: another actor already has one of the unique keys.
+            StateUnknown: it is unknown whether the changes took effect.
         """
         ...
 
     async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
-        """Read rows or saved actors. Return a page for each question, all as of one moment.
+        """Read actors' rows or saved actors. Return one page of results for each query in `questions`.
+
+        All pages show the records as they were at the same moment.
 
         Args:
-            is_fresh: make sure that this moment is after every commit that any node has acknowledged.
+            is_fresh: make sure that the pages include every commit that any node has acknowledged.
 
         Raises:
-            CommitRefused: a question about rows names an epoch that has ended.
+            CommitRefused: a query for an actor's rows names an epoch whose activation has ended.
         """
         ...
 
@@ -405,33 +429,39 @@ class Records(Protocol):
         ...
 
     async def _fire(self, numbers: Sequence[int], due: int, at: int) -> None:
-        """Set the next attempt of the scheduled calls with these numbers to the time `at`.
+        """Move the next attempt of some scheduled calls to the time `at`, in Unix milliseconds.
 
         Args:
-            due: the time for which the calls were scheduled.
+            numbers: the numbers that identify the scheduled calls.
+            due: the due time with which these calls are stored, in Unix milliseconds.
         """
         ...
 
     async def _calls_at(self, at: int, limit: int) -> Sequence[LaterCall] | None:
-        """Return the oldest scheduled calls whose next attempt is at the time `at`; with 0, the parked calls.
+        """Return up to `limit` scheduled calls whose next attempt is set for exactly the time `at`, oldest first.
 
-        Return None if this node's records are outdated.
+        With `at=0`, return the parked calls, which have failed too often and have no next attempt.
+
+        Return None if this node's copy of the records is out of date.
         """
         ...
 
     async def _types_after(self, addressable_type: str, actors: int) -> Sequence[str]:
-        """List up to `actors` saved actors whose types sort after `addressable_type`, and return their types.
+        """Return the names of the next actor types after `addressable_type` that have saved actors, sorted and unique.
 
-        The types are sorted, and each appears once.
-
-        An empty name starts at the first type.
+        Args:
+            addressable_type: only types that sort after this name are returned. An empty name starts at the first type.
+            actors: the most saved actors to read. The result has only the types of those actors, so more types may
+                follow.
         """
         ...
 
     async def settle(self, transaction: str, *, is_final: bool = False) -> Outcome:
-        """Return how a transaction ended. If it has not committed by now, abort all attempts that have begun.
+        """Return how a transaction ended. If it has not committed by now, first abort all its attempts that have begun.
 
         Args:
-            is_final: also forbid retries of those attempts; see `begin`. Use it for an answer that goes to the user.
+            is_final: also forbid retries of the aborted attempts, so that `begin` raises TransactionAborted for them.
+                Pass True if the outcome will be reported to the user, because a later retry could otherwise still
+                commit.
         """
         ...
