@@ -16,11 +16,11 @@ from orbit_lite.services.actors.peer import INVOKE
 
 @dataclass
 class KnownLaunchers(Launchers):
-    """Records who has launched a workflow run, and restores that identity while the run's code executes.
+    """Records which caller has started a workflow run, and executes the run's code under that caller's identity.
 
     Attributes:
-        cluster: the cluster's current name. It replaces the name in a saved identity, because a run may come from
-            another cluster, by a restore or an import.
+        cluster: the current name of this cluster. A saved identity contains a cluster's name, too, which is replaced by
+            this name. The two may differ if the run was restored from a backup or imported from another cluster.
     """
 
     cluster: str

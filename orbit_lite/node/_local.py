@@ -125,9 +125,10 @@ class LocalNode:
 
     @property
     def _listed_info(self) -> NodeInfo:
-        """The description that the node registers in its directory.
+        """The description of this node that it registers in its directory.
 
-        A draining node still describes itself as ACTIVE here, until it has announced its drain.
+        It equals `info`, except at the start of a drain. Until the node has announced the drain to the cluster, the
+        status here stays ACTIVE, although `info` already says DRAINING.
         """
         if self.state is NodeState.DRAINING and self._claims_its_actors:
             return replace(self.info, status=NodeStatus.ACTIVE)

@@ -24,10 +24,12 @@ _EARLIER_RELEASES: Final = (None, "3", "4")
 
 
 def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
-    """Return the component of a node that finds the workflow runs which one shard should execute, but has lost.
+    """Return the component of a node that finds workflow runs which this shard should be executing, but is not.
 
-    It compares the executing runs with their dormant recoveries: scheduled calls that never fall due, and that name
-    each run's shard. This function also lets the shard use such recoveries.
+    A running run may have a *dormant recovery*: a scheduled call that names the run's shard, and never falls due by
+    itself. The component regularly looks for dormant recoveries that name this shard but belong to no executing run.
+
+    Calling this function also allows the shard's runs to use dormant recoveries.
     """
     engine = actors._workflows.engine
     shared = actors._shared
@@ -60,8 +62,10 @@ def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
 def orphans_part(node_id: NodeId, directory: Directory, records: Records, *, has_database: bool) -> Part:
     """Return the component of a node that restarts the workflow runs of nodes that have left the cluster.
 
-    It fires those runs' dormant recoveries, which are scheduled calls that never fall due by themselves. Of the members
-    that can do this, only the member with the lowest id acts.
+    A running run may have a *dormant recovery*: a scheduled call that resumes the run, but never falls due by itself.
+    The component makes these calls due for the runs of departed nodes.
+
+    Only one member does this work: the member with the lowest id among those that support dormant recoveries.
     """
     tasks = Tasks()
     news = asyncio.Event()

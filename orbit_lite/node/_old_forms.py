@@ -66,7 +66,7 @@ def peer_joined(self: OrbitNode, info: NodeInfo) -> None:
 
 
 class DrainStep(enum.Enum):
-    """The steps of a drain, in their order."""
+    """The names of the steps in which a node drains (stops gracefully), in their order. Kept for older programs."""
 
     HEALTH = "health"
     ANNOUNCE = "announce"

@@ -49,7 +49,10 @@ class ProgramFiles:
         self._folders = {Path.cwd(), *(Path(file).parent for file in files if is_own_file(file))}
 
     def add_neighbours(self) -> None:
-        """Also watch the folders of all watched files: the program may now import a module that was never loaded."""
+        """Also watch the other source files in the folders of all watched files.
+
+        The edited program may import a module that this process has never loaded, and that is not watched otherwise.
+        """
         self._folders |= {Path(file).parent for file in self._files()}
 
     def wait(self) -> list[str]:
@@ -75,11 +78,14 @@ class ProgramFiles:
 
 
 class Reloader:
-    """Watches the program's files from a thread, stops the node after a change, and then replaces the process.
+    """Restarts the program when one of its source files changes.
+
+    A thread watches the files. After a change, the reloader stops the node, and replaces this process with a new one.
 
     Args:
         tell: shows a message to the user.
-        can_start: returns whether a new process would get far enough to start its own reloader. If not, it shows why.
+        can_start: returns whether a new process would run long enough to start its own reloader, without which no later
+            change would be noticed. Before it returns False, it shows the reason to the user.
     """
 
     def __init__(self, tell: Callable[[str], None], can_start: Callable[[], bool] = lambda: True) -> None:

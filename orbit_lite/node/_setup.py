@@ -36,7 +36,12 @@ SetupFunction: TypeAlias = Callable[[ActorRegistry], object]
 
 
 def load_actors(module: str) -> list[type]:
-    """Import a module and return its actor classes, and those of its groups of jobs. Raises ConfigurationError."""
+    """Import a module, and return the actor classes that it contains.
+
+    These include the actor classes behind each `ActorGroup` in the module, such as a `Jobs` object.
+
+    Raises ConfigurationError if the import fails, or if the module has no actors.
+    """
     values = list(vars(import_actors(module)).values())
     classes = classes_in(value for value in values if issubclass(type(value), ActorGroup) or actor_type_of(value))
     if not classes:
@@ -92,11 +97,14 @@ def is_setup(entry: object) -> bool:
 
 
 class Setup:
-    """Runs the user's setup functions for one shard, and their clean-up when the shard stops.
+    """Runs the user's setup functions for one shard, and their clean-up code when the shard stops.
+
+    A setup function gets a registry, and registers actor classes in it.
 
     Args:
-        entries: functions, and the node's `actor_modules`. Entries that name only a module are skipped.
-        register: called with each class that a function registers, and the arguments of its constructor.
+        entries: setup functions, or their names as `module:function`. A string without ":" names only a module, and is
+            skipped. So the node's setting `actor_modules` can be passed as it is.
+        register: called for each class that a setup function registers, with the class and its constructor's arguments.
     """
 
     def __init__(

@@ -110,7 +110,10 @@ class Wiring(Generic[_Hosting]):
         self.work.append(orphans_part(node.node_id, self.homes, records, has_database=storage.database is not None))
 
     def _finish_steps(self, node: LocalNode) -> Part:
-        """Return the component of the node that waits for running workflow steps in a drain, while calls still run."""
+        """Return the component of the node that lets running workflow steps finish when the node drains.
+
+        During this phase of the drain, the node begins no new steps, but it still serves calls.
+        """
 
         async def drain(limit: float) -> Drained | None:
             if not node.registry._workflows.programs:

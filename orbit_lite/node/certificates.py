@@ -124,7 +124,12 @@ def with_cluster_file(config: NodeConfig) -> NodeConfig:
 
 
 def _as_replica(config: NodeConfig, file: ClusterFile) -> NodeConfig:
-    """Return the configuration of a node that uses a cluster file which all nodes share. Raises ConfigurationError."""
+    """Return the configuration for a node whose setting `cluster_file` names a credentials file that all nodes share.
+
+    The result has the cluster id from that file, and uses the file as the node's certificate.
+
+    Raises ConfigurationError if the node uses Raft, or if other settings contradict the file.
+    """
     setting = f"cluster_file={str(config.cluster_file)!r}"
     if with_raft(config).raft:
         raise ConfigurationError(
@@ -195,9 +200,10 @@ class Certificates:
             )
 
     def _standing_after(self, origin: Origin) -> Standing:
-        """Decide from where a restored node gets its certificates.
+        """Decide from where a node gets its certificates after its data was restored from a backup.
 
-        A token or cluster file in its settings belongs to the old cluster, so the node cannot join by it.
+        A restore founds a new cluster. If the node's settings have a join token or a file of credentials, those belong
+        to the old cluster. So the node cannot use them to join.
         """
         config = self._config
         if origin.cluster_id != config.cluster_id:
@@ -221,9 +227,11 @@ class Certificates:
         )
 
     def _is_replaced_by_token(self) -> bool:
-        """Return whether a token must provide a new certificate, because the node's own is no longer valid.
+        """Return whether the node must use the join token in its settings to get a new certificate.
 
-        While the node was down, the certificate expired or the cluster switched to the CA that the token names.
+        That is so in two cases, which both arise while the node is down. Either its certificate has expired, and the
+        node cannot sign a new one itself. Or the cluster has switched to a new CA, so the token names a CA that the
+        node does not trust yet. Without a token, return False.
         """
         if (token := self._config.token) is None:
             return False
@@ -287,9 +295,11 @@ class Certificates:
             await asyncio.to_thread(self._renew_expired)
 
     def _check_founding(self, file: ClusterFile) -> None:
-        """Raise ConfigurationError if a member's old and new credentials have different founding ids.
+        """Raise ConfigurationError if this node was a member of another cluster than the one that has issued `file`.
 
-        The ids differ if the cluster was founded anew in between, as by a restore from a backup.
+        `file` has the node's new credentials. Its founding id is compared with that of the node's present credentials.
+        A founding id tells apart clusters of the same name. It changes if a cluster is founded anew, as by a restore
+        from a backup.
         """
         is_member = self.file.exists() and _had_cluster(self.file.parent)
         if is_member and ClusterFile.read(self.file).founding != file.founding:
@@ -315,7 +325,10 @@ class Certificates:
             self._sign_own(authority, file.identity.cluster, file.roots, file.founding)
 
     def _refound(self, origin: Origin) -> None:
-        """Write the first certificate of a node in a restored cluster. `Registrar.found` later updates the log."""
+        """Set up the CA of a cluster that was restored from a backup, and write this node's first certificate.
+
+        This writes only local files. `Registrar.found` records the result in the Raft log later.
+        """
         from orbit_lite._backup.keys import Keys, with_keys  # noqa: PLC0415  (most nodes never need it)
 
         now, realm = int(time.time()), self._config.cluster_id
@@ -360,9 +373,12 @@ class Certificates:
         ).write(self.file)
 
     def _renew_expired(self) -> None:
-        """Renew a certificate that expired while the node was down, by signing it with the node's copy of the CA.
+        """Renew the node's certificate if it has expired while the node was down.
 
-        If all nodes were down, no other node could renew it.
+        The node signs the new certificate itself, with its copy of the CA. It cannot rely on other nodes for this,
+        because they may all have been down, too.
+
+        Raises ConfigurationError if the certificate has expired and the node cannot sign a new one.
         """
         file, now = ClusterFile.read(self.file), int(time.time())
         if file.expires > now:

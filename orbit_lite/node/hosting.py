@@ -87,9 +87,10 @@ def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
 
 
 def _share_of(config: ActorConfig, shards: int) -> ActorConfig:
-    """Return one shard's share of the node's actor settings.
+    """Return the actor settings for one shard, in which the node's limits are divided among its `shards`.
 
-    An unset `subprocesses` first becomes the number of cores, so that the shards divide the cores, too.
+    With several shards, an unset limit `subprocesses` is first set to the number of cores, and then divided. Otherwise
+    each shard would use the default, and the node would start one subprocess per core for every shard.
     """
     if shards > 1 and config.subprocesses is None:
         config = replace(config, subprocesses=usable_cores())
@@ -99,21 +100,23 @@ def _share_of(config: ActorConfig, shards: int) -> ActorConfig:
 def _running(members: Callable[[], Sequence[NodeView]]) -> list[NodeInfo]:
     """Return the members that are not known to have left the cluster.
 
-    `reachable` alone cannot decide this, because a node without a lease sees no member as reachable.
+    A member has left if it is STOPPED, or if it is unreachable and has a `last_error`. Being unreachable is not enough,
+    because all members look unreachable while this node itself has no lease.
     """
     present = [view.node for view in members() if view.reachable or not view.last_error]
     return [node for node in present if node.status is not NodeStatus.STOPPED]
 
 
 class Hosting:
-    """Builds the actor system of one shard, and the parts that run it, on any kind of network.
+    """Builds the actor system of one shard, and the components that run it. It works with a real or simulated network.
 
     Args:
         shard: the shard's id.
         members: returns the members of the cluster.
         peers: calls actors on other nodes.
         coordinators: calls the transaction coordinators and participants on other nodes.
-        ask_verdict: asks another node for its verdict on the attempt of a suspect call; see `Probation`.
+        ask_verdict: asks another node whether an earlier attempt of a call has crashed or blocked that node. Such a
+            call is not retried; see `Probation`.
         count: the number of shards of the node.
         system: the class of the actor system.
     """
@@ -185,8 +188,10 @@ class GrpcHosting(Hosting):
     """The `Hosting` of a real node: one shard's actors, with gRPC connections to other nodes and gRPC services.
 
     Args:
-        has_directory: whether the node has a `directory`. A shard's copy of the settings leaves that out.
-        is_cut_off: returns whether the node has lost its lease, and cannot serve through other members either.
+        has_directory: whether the node has the setting `directory`. This cannot be read from `config`, because the
+            copy of the settings that shard 0 sends to the other shards omits that setting.
+        is_cut_off: returns whether the node can serve no calls: it has lost its lease, and cannot get answers from
+            other members either.
         options: the other arguments of `Hosting`.
     """
 
@@ -278,17 +283,19 @@ class GrpcHosting(Hosting):
         return self.actors.in_flight + self._connections.in_flight
 
     def _is_partner(self, node_id: NodeId) -> bool:
-        """Return whether a node belongs to another cluster, and is listed in the setting `partners`.
+        """Return whether a node is listed in the setting `partners`, and is not a member of this cluster.
 
-        Membership must be checked, because clusters that share one such list find their own members in it, too.
+        Being listed is not enough. Several clusters may share one `partners` list, which then names their own members,
+        too.
         """
         return node_id in self._config.partners and all(view.node.id != node_id for view in self._members())
 
     def _caller(self, guard: Guard) -> tuple[str, str]:
-        """Return the current client's name and rights, from which the ids of its transactions are derived.
+        """Return the name and the rights of the client that makes the current call.
 
-        The rights are "" while any member runs a release without derived ids, because that member would not find the
-        outcomes of transactions under such ids.
+        The id under which a client's transaction is saved is derived from these two texts. Older releases do not derive
+        ids, and would not find an outcome that is saved under a derived id. So while any reachable member runs such a
+        release, the rights are returned as "".
         """
         name, rights = guard._client()
         is_early = rights and any(
@@ -316,9 +323,13 @@ class GrpcHosting(Hosting):
         return self._server
 
     def _refuse_strangers(self, call: ServerCall[Any, Any]) -> None:
-        """Refuse callers that may not call this method, nodes of other clusters, and calls meant for other nodes.
+        """Raise an error for an incoming call that this node must not serve.
 
-        Other clusters may take part in transactions. Clients and Orbit-RS nodes name no cluster, and are served.
+        A call is refused if the caller may not use the method, if it comes from a node of another cluster, or if it is
+        meant for another node. Nodes of other clusters may still call the methods by which they take part in
+        transactions.
+
+        Clients and Orbit-RS nodes send no cluster name, so the check of the cluster does not apply to them.
         """
         if (guard := self._protection.guard) is not None:
             guard(call)

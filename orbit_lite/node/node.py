@@ -323,8 +323,10 @@ class OrbitNode(LocalNode, ActorAccess):
     def enlist(self, target: AddressableReference, operation: str, data: Json = None) -> None:
         """Include a database or an actor of another cluster in the current transaction.
 
-        It applies the operation after the transaction's function returns, atomically with all other changes. See
-        `two_phase.add` for databases. Raises ConfigurationError unless `transact` of this node runs the function.
+        The target applies `operation` with `data` after the transaction's function has returned, atomically with all
+        other changes of the transaction. To make a database available as a target, see `two_phase.add`.
+
+        Call this only inside a function that this node's `transact` runs. Otherwise it raises ConfigurationError.
         """
         scope = scope_of(self.actors)
         if scope is None or not isinstance(scope.run, LocalRun):
@@ -391,7 +393,10 @@ class OrbitNode(LocalNode, ActorAccess):
         return self._of_all_shards(chain(process_samples(), self._parts.samples()))
 
     def actor_samples(self) -> Iterator[Sample]:
-        """Yield the metrics of the actors. Other metrics may come with them. This is cheaper than `samples`."""
+        """Yield the metrics of this node's actors. This is cheaper than `samples`, which yields all metrics.
+
+        On a node with several shards, the result also includes the other metrics that those shards report.
+        """
         return self._of_all_shards(self.actors.samples())
 
     async def _ask_shards(self, name: str, *arguments: object) -> list[Any]:
@@ -459,7 +464,7 @@ class OrbitNode(LocalNode, ActorAccess):
         self.state = NodeState.ACTIVE
 
     def _open(self) -> None:
-        """Accept calls and report that the node is ready: all other parts have started."""
+        """Begin to accept calls, and report that the node is ready. This runs after all components have started."""
         self._is_open = True
         self.actors.let_in()
         local_nodes.add(self.actors, self.registry.__contains__)
@@ -622,7 +627,13 @@ class OrbitNode(LocalNode, ActorAccess):
 
 
 def _complete(config: NodeConfig, overrides: dict[str, Any], *, has_machines: bool) -> NodeConfig:
-    """Return the settings with the overrides, and with what follows from them and from the node's files."""
+    """Return the node's final settings: `config` with the overrides applied, and with derived settings filled in.
+
+    The derived settings include whether Raft is on, the node's id and data folder, and the cluster's id. Some are read
+    from the node's files, such as its credentials.
+
+    Raises ConfigurationError for an unknown override, or for settings with which the node must not start.
+    """
     known = {field.name for field in dataclasses.fields(NodeConfig)}
     for name in overrides.keys() - known:
         raise ConfigurationError(f"OrbitNode has no setting {name!r}{suggestion(name, known)}")

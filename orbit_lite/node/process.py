@@ -37,11 +37,15 @@ def process_samples() -> Iterator[Sample]:
 
 
 class OneStart:
-    """Lets only one process start a node that was made before a fork. Forked processes share a flag in memory.
+    """Ensures that only one process starts a node object that was created before a fork.
 
-    A node with Raft has its files open from the beginning, and SQLite damages a database whose connection crosses a
-    fork. So only the parent may start it. The copies of any other node have the same incarnation and call ids. If two
-    copies ran, even one after the other, the cluster would take the second copy's changes for repeats, and drop them.
+    A node with Raft opens its SQLite files when it is created, and SQLite damages a database whose connection is used
+    after a fork. So only the process that created such a node may start it.
+
+    A node without Raft may be started by any one process, which sets a flag in shared memory. A second copy must not
+    run, even after the first has stopped. It would use the same incarnation and call ids, so the cluster would mistake
+    its changes for repeats and drop them. This limit does not apply to a node without a database, directory or seed
+    nodes.
     """
 
     def __init__(self, config: NodeConfig) -> None:

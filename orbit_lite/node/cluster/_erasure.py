@@ -108,9 +108,11 @@ class Eraser:
             (self._folder / _ERASED_FILE).touch()
 
     async def _expire_answers(self) -> None:
-        """Wait until all answers that are now saved for repeated calls have expired.
+        """Wait until all call results that are saved at this moment have expired.
 
-        Answers age only while log entries are written, so this writes entries if the cluster is idle.
+        The cluster saves the results of calls for a while, to answer retries. The clock by which they expire advances
+        only when a log entry is written. So while the cluster is idle, this method writes entries that change nothing
+        else.
         """
         records = self._records
         span = records.state.head.now_ms // SPAN_MS

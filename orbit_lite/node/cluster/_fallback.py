@@ -58,10 +58,13 @@ _ROOM = 4 << 20
 
 
 class Fallback:
-    """Wraps a node's directory, and asks other members instead while the node has left consensus or is behind.
+    """Wraps a node's directory, so that the node can still find actors while its own copy of the Raft log is unusable.
+
+    The copy is unusable after the node has left consensus because of an error, and while it lags behind the cluster.
+    Lookups then go to other members.
 
     Args:
-        leave: ends the node's registration and its lease.
+        leave: ends the node's registration in the directory, and its lease.
     """
 
     def __init__(
@@ -87,9 +90,12 @@ class Fallback:
         raft.consensus.on_failed(self._failed)
 
     def part(self, *services: Any) -> Part:
-        """Return the component of the node that starts and closes this fallback, and serves these gRPC services.
+        """Return the component of the node that starts and closes this fallback.
 
-        The component must close before the directory does.
+        The node must close this component before it closes its directory.
+
+        Args:
+            services: gRPC services that the node serves as part of the component.
         """
         return Part("fallback", services=services, start=self._start, close=self._close)
 
@@ -123,7 +129,10 @@ class Fallback:
             await asyncio.sleep(_MAX_DELAY)
 
     async def _withdraw(self, directory: ReplicatedDirectory) -> None:
-        """Free the actors of this node, also those from before a restart, without waiting for their leases to end."""
+        """Give up this node's lease, so that other nodes can take over its actors without waiting for it to expire.
+
+        This includes the actors that the directory still assigns to this node from before its last restart.
+        """
         asyncio.get_running_loop().call_soon(self._end_waits)  # they then find the node without a lease
         goodbye = await directory._withdraw()
         if goodbye is not None:
@@ -131,7 +140,11 @@ class Fallback:
                 await self.others.decide(LiteKind.DIRECTORY, goodbye)
 
     def _is_late(self, directory: ReplicatedDirectory) -> bool:
-        """Return whether the node still waits for a copy of the state or for log entries, while its cluster works."""
+        """Return whether this node is still catching up with a cluster that is otherwise working.
+
+        The node is catching up while it waits for log entries, or for a copy of the replicated state. The cluster
+        counts as working if this node knows a leader and the address of another member.
+        """
         consensus = self._raft.consensus
         if consensus.get_leader() is None or directory.failure is not None or self._node.state is not NodeState.ACTIVE:
             return False
@@ -380,9 +393,10 @@ class FallbackJournal(HoldingJournal):
         return await self._fallback.unless_failed(partial(super()._calls_at, at, limit))
 
     async def _only_here(self, ask: Callable[..., Awaitable[_Answer]], *arguments: object) -> _Answer:
-        """Run a request that only the host of an actor makes, and so has no fallback.
+        """Call `ask(*arguments)` on this node's own records, without falling back to another member.
 
-        If the node has left consensus, raise a retryable StoreFailed, which sends the caller to another node.
+        This is for requests that a node makes only for the actors that it hosts. A node that has left consensus must
+        host none. It raises a retryable StoreFailed instead, so that the actor's caller tries another node.
         """
         try:
             if not self._fallback.check():

@@ -63,9 +63,10 @@ class Reachability:
             suspicion = failure or ""
 
     def _witnesses(self) -> list[NodeInfo]:
-        """Return the members that are asked to call this node back: the few just before it in the order of node ids.
+        """Return the members that will be asked to call this node, as a test of whether it can be reached.
 
-        They are chosen because, in a large cluster, a member calls only the members that come after itself.
+        They are the few members just before this node in the order of node ids. In a large cluster, each member calls
+        only the members that come after it. So these are the members that call this node anyway.
         """
         others = [view.node for view in self._directory.members() if view.is_active and not view.is_self]
         others.sort(key=lambda node: node.id < self._node.node_id)

@@ -45,7 +45,11 @@ class SavingWatch:
         self._withhold = withhold
 
     async def run(self) -> NoReturn:
-        """Keep this node's tag up to date, and give up or take back its actors, until cancelled."""
+        """Keep checking whether this node can save to the database, and act on the result. Runs until cancelled.
+
+        The result is published to the other members in the node's tag `SAVES_TAG`. If this node cannot save for a while
+        but another member can, the node leaves its actors to the others. It accepts actors again once it can save.
+        """
         directory = self._membership.directory
         earlier_end = directory.lease_ends  # as it was when the node last changed its answer
         silent = 0
@@ -68,9 +72,10 @@ class SavingWatch:
                 self._withhold(True)
 
     async def second_others(self) -> NoReturn:
-        """Keep trying a write while any member says that it cannot save, so that this node notices an outage, too.
+        """Keep testing the database with a write while any member reports that it cannot save. Runs until cancelled.
 
-        Runs until cancelled.
+        An idle node writes nothing. Without these tests it would not notice an outage, and would still report that it
+        can save.
         """
         directory = self._membership.directory
         while True:

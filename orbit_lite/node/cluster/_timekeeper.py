@@ -33,9 +33,9 @@ _KEPT: Final = 600.0
 
 @dataclass(eq=False, repr=False)
 class Timekeeper:
-    """Reads the clocks of a few other members regularly, and gives the readings to the node's `Clock`.
+    """Regularly asks a few other members for their time, and passes the answers to the node's `Clock`.
 
-    `part` starts and stops it.
+    The attribute `part` is the component of the node that starts and stops this work.
     """
 
     _node_id: NodeId
@@ -65,7 +65,11 @@ class Timekeeper:
                         await self._directory.next_change()
 
     async def catch_up(self) -> None:
-        """Wait until half of the peers' clocks have been read, or until the requests for them have timed out."""
+        """Wait until this node knows the time of at least half of the members whose clocks it follows.
+
+        If too few have answered so far, ask the others now. Also return once all those requests have ended, as by a
+        timeout.
+        """
         peers = self._peers()
         unknown = peers.keys() - self._answered
         if 2 * len(unknown) > len(peers):

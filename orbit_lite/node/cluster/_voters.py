@@ -70,7 +70,11 @@ class Voters:
 
     @property
     def missing(self) -> int:
-        """How many more voters the cluster should have with its present members. Every member knows this."""
+        """The number of learners that should be promoted to voters, given the cluster's present members.
+
+        The goal is the largest odd number of voters that these members allow, up to `MOST_VOTERS`. The result is valid
+        on every member, not only on the leader.
+        """
         if not self._consensus.is_running:
             return 0
         voters = len(self._consensus.core.configuration.voters)
@@ -79,9 +83,10 @@ class Voters:
         return max(wanted - voters, 0)
 
     def why_no_vote(self, node_id: NodeId) -> str:
-        """Return why a learner is not promoted although the cluster needs another voter, or "".
+        """Return why a learner is not promoted although the cluster needs another voter, or "" if that is unknown.
 
-        Only the leader knows whether the learner keeps up with the log.
+        Every member can report that the learner's certificate does not allow it to vote. Only the leader can report
+        other reasons, such as that the learner lags behind the log.
         """
         if not self._may_vote(node_id):
             return f"{node_id} has no certificate with the role voter"

@@ -119,6 +119,9 @@ class AnnouncedMembership(Membership):
             await asyncio.wait(list(self._moves.running), timeout=_MOVE)
 
     async def _make_way(self) -> None:
-        """Stop the actors that belong to other nodes, now that one has joined or changed its types."""
+        """Deactivate the actors on this node that are now assigned to another node.
+
+        The assignment changes when a node joins, or when a node changes the actor types that it hosts.
+        """
         if count := await self._node.actors.move_out():
             _log.info("%d actors ended here, because their place is on another node now", count)

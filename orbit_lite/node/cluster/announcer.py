@@ -247,9 +247,11 @@ class Announcer:
 
     @contextlib.asynccontextmanager
     async def _check(self, host: str) -> AsyncIterator[None]:
-        """Limit how many addresses that one host has announced are verified at once, for an `async with` block.
+        """Limit the concurrent address checks that one host can cause. Use this with `async with` around each check.
 
-        Waits until a slot is free. Raises OverloadedError if too many checks for this host are pending.
+        When a host announces a node, this node checks the announced address by calling it. Entering the block waits
+        while too many checks for `host` are running. It raises OverloadedError if too many are already running or
+        waiting.
         """
         checks = self._checks.setdefault(host, _Checks(asyncio.Semaphore(_CHECKS_AT_ONCE)))
         if checks.count >= _MOST_CHECKS:

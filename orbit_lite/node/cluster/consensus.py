@@ -106,9 +106,13 @@ class ReplicatedState:
         return self.restores.is_paused or self.consensus.applied_index < self._opened_at
 
     def _last_held_call(self) -> int | None:
-        """Return an upper bound on the sequence numbers of the scheduled calls that a restore has brought and paused.
+        """Return a number that separates the scheduled calls from a restored backup from the calls scheduled since.
 
-        Return None if no pause is known. After a restart, the bound may be higher.
+        Scheduled calls are numbered in the order of their creation, and a restore pauses the calls from the backup.
+        None of those has a higher number than the result. After a restart of the node, the result may be higher than
+        necessary.
+
+        Return None if the calls are not paused, or if the node has not replayed enough of its log to know.
         """
         if not self.restores.is_paused or self.consensus.applied_index < self._opened_at:
             return None
@@ -130,9 +134,13 @@ class ReplicatedState:
 
 
 def _check_folder(folder: Path, config: NodeConfig) -> str:
-    """Check the node's data folder with `check_data_dir`, and return its description of any damage.
+    """Check that the node's data folder still has all data that the node has acknowledged; see `check_data_dir`.
 
-    Raises ConfigurationError if the log is gone, and no setting names a cluster.
+    Returns:
+        A description of the damage if the actors' records must be rebuilt from the Raft log; otherwise "".
+
+    Raises:
+        ConfigurationError: the Raft log is missing, and the settings say neither to found nor to join a cluster.
     """
     try:
         return check_data_dir(folder, is_joining=bool(config.join))
@@ -241,7 +249,10 @@ class NodeConsensus(ReplicatedState):
             _log.warning("%s", warning)
 
     def _notify_homes(self, actors: Sequence[str]) -> None:
-        """On the leader, tell the nodes that host these actors of a commit at once: a transaction has locked them."""
+        """Send the latest commit at once to the nodes that host these actors. This does nothing unless this node leads.
+
+        A transaction has locked the actors, and they stay locked until their nodes learn that it has committed.
+        """
         consensus = self.consensus
         if not consensus.is_leader():
             return

@@ -65,9 +65,10 @@ WHERE until_ms <= {NOW_MS} + :left_ms::BIGINT
 
 
 class PostgresStorage(Storage):
-    """The `Storage` of records in PostgreSQL.
+    """The `Storage` that keeps the records of durable actors in PostgreSQL.
 
-    Every node writes its own changes to the database, and delivers a share of the scheduled calls.
+    Each node writes the changes of its own actors directly to the database. The work of running scheduled calls when
+    they fall due is divided among all nodes.
     """
 
     def __init__(self, node: LocalNode, raft: ReplicatedState | None, membership: Membership, url: str) -> None:
@@ -104,7 +105,10 @@ class PostgresStorage(Storage):
 
     @property
     def identity(self) -> str:
-        """Distinguishes these records from those of other clusters; empty until the node may use the database."""
+        """A text that identifies this cluster's records in the database, and differs for the records of other clusters.
+
+        It is empty until the node is allowed to use the database.
+        """
         return self._database.identity if self._lease is None or self._lease.is_joined else ""
 
     @property
@@ -231,7 +235,11 @@ class PostgresStorage(Storage):
         await self._upkeep.run()
 
     def _tell_cluster(self, lacks_records: bool) -> None:
-        """Let the members know whether durable actors may live on this node."""
+        """Notify the other members when this node loses or regains access to the saved records.
+
+        Args:
+            lacks_records: True if the node has no access, so that no durable actors may be placed on it.
+        """
         if self._membership.agrees_on_homes and lacks_records != self._node._lacks_records:
             self._node._lacks_records = lacks_records
             self._membership.tell()
@@ -256,11 +264,13 @@ class PostgresStorage(Storage):
                 await self._node.actors._read_again(await self._node.actors.references(actor_type.name))
 
     async def _follow_strangers(self) -> None:
-        """Notice changes by *strangers*, which are nodes of other clusters that use the same schema.
+        """Keep reacting to the changes made by *strangers*: nodes of other clusters that use the same database schema.
 
-        While there are strangers, running steps learn whether a stranger has stopped their runs, or has taken them over
-        from a silent node. Once the last stranger has left, all durable actors read their records again, so that none
-        keeps a state that a stranger has changed.
+        A stranger may stop a workflow run, or take it over from a node that seems dead. So while there are strangers,
+        this node regularly checks whether that has happened to the runs whose steps it executes.
+
+        A stranger may also change an actor's record. So once the last stranger has left, all durable actors on this
+        node read their records again.
         """
         presence = self._store.presence
         departures = presence.departures
@@ -294,11 +304,14 @@ class PostgresStorage(Storage):
 
 
 class SchemaLease:
-    """Refuses to start a node whose schema is in use by nodes with another directory.
+    """Refuses to start a node if its database schema is in use by a cluster that has a different directory.
 
-    Both clusters would run the same actors. One row in the database names a member, and its directory. All members
-    renew the row, so it expires only after the whole cluster has stopped, and a move to another directory needs no
-    command. The row is checked only at the start, and never stops a running node.
+    The two clusters would not know of each other, and would run the same actors.
+
+    The lease is one row in the database, which names a member and that member's directory. Every member renews the row,
+    so it expires only after the whole cluster has stopped. A cluster can therefore switch to another directory by
+    simply stopping and starting again. A node checks the row only when it starts, so the lease never stops a running
+    node.
 
     Args:
         url: the URL of the node's directory.

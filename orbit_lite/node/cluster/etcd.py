@@ -94,10 +94,12 @@ class EtcdMembership(Membership):
     # ------------------------------------------------------------ Membership
 
     def facts(self, facts: Facts) -> Facts:
-        """Add to the facts about the node's readiness whether it has a lease, and any problem of its directory.
+        """Add two facts to those about the node's readiness: whether it has a lease, and any directory problem.
 
-        A node that was ready stays ready while a partition of the directory is rebuilt, since all other partitions
-        serve. For the same reason, if partitions get no owner, only the node that should assign them becomes unready.
+        The directory is split into partitions, each owned by one node. A problem with some partitions must not make all
+        nodes unready, because the other partitions still work. So a node that was ready once stays ready while a
+        partition is rebuilt. And if partitions have no owner, only the node that is responsible for assigning owners
+        becomes unready.
         """
         directory, session = self.directory, self.directory.session
         has_lease = directory.permit() is not None
@@ -117,9 +119,10 @@ class EtcdMembership(Membership):
         self.directory.session.announce()
 
     def stuck_contacts(self) -> Sequence[str]:
-        """Return the URLs of the other members, to which this node reports a blocked event loop.
+        """Return the URLs of the other members, which this node notifies if its event loop is blocked.
 
-        Each member must get the report itself, so in a large cluster the list is empty.
+        Members do not pass such a report on, so the node would have to call every one of them. In a large cluster those
+        are too many calls, and the list is empty.
         """
         members = self.directory.session.view.live.copy().values()
         others = [member.info.url for member in members if member.info.id != self._node.node_id]
@@ -197,10 +200,14 @@ class EtcdMembership(Membership):
 
 
 class _RaftClaim:
-    """Keeps the members of one Raft group from using two directories at once, which would run actors twice.
+    """Keeps the members of one Raft group from using two different directories, which would let an actor run twice.
 
-    The node registers in Raft's directory, too, without actor types. It waits until no member uses that directory, and
-    then names its own directory there. From then on a node that starts without `directory` refuses to run.
+    This is for a node with the setting `directory`, whose directory is on an external server. Members without that
+    setting use the directory in the Raft log.
+
+    The node registers in the Raft log's directory, too, but without actor types. It waits until no running member
+    relies on that directory. Then it records the URL of the external directory there. From then on, a member that
+    starts without the setting sees that URL, and refuses to run.
     """
 
     def __init__(self, node: LocalNode, raft: ReplicatedState, url: str) -> None:

@@ -44,7 +44,7 @@ class Membership(Protocol):
 
     @property
     def has_lost_lease(self) -> bool:
-        """Whether the node had a lease, and tries to get it back."""
+        """Whether the node has lost its lease (its permission to run actors), and is trying to get a new one."""
         return False
 
     def facts(self, facts: Facts) -> Facts:
@@ -103,7 +103,10 @@ class Storage(Protocol):
         return not self.problem
 
     def is_left_to_stranger(self, schedule: str) -> bool:
-        """Return whether a node of another cluster starts the runs of a workflow's schedule in these records."""
+        """Return whether another cluster starts the workflow runs of this schedule, so that this node must not.
+
+        This can happen only if two clusters keep their records in the same database schema.
+        """
         return False
 
 

@@ -97,9 +97,10 @@ class ReplicatedMembership(Membership):
         self.directory.announce(self._describe())
 
     def _describe(self) -> NodeInfo:
-        """Return the description that the node registers in the directory.
+        """Return the description of this node that it registers in the directory.
 
-        While the node cannot reach the saved records, its durable actor types are listed as not ready.
+        While the node cannot reach the actors' saved records, the description lists its durable actor types as not
+        ready. The cluster then places no actors of those types on this node.
         """
         node = self._node
         if not node._lacks_records:
@@ -109,7 +110,7 @@ class ReplicatedMembership(Membership):
         return withholding(node._listed_info, durable)
 
     def stuck_contacts(self) -> Sequence[str]:
-        """Return the URLs of the other voters, to which this node reports a blocked event loop."""
+        """Return the URLs of the other voters. This node notifies them if its own event loop is blocked."""
         voters = self._consensus.core.configuration.voters if self._consensus.is_running else ()
         return [address for node_id, address in self._addresses().items() if node_id in voters]
 
@@ -118,9 +119,11 @@ class ReplicatedMembership(Membership):
         self.directory.set_seeds({**self._node.config.partners, **seeds})
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Refuse a node that hosts actors but is not registered: its actors could run in the cluster, too.
+        """Raise ClusterError if the announced node hosts actors, but is not registered in the Raft directory.
 
-        A node without actors is not a member, but may call those of the cluster.
+        The cluster would not know about that node's actors, so the same actor could run both there and in the cluster.
+
+        A node that hosts no actors is accepted. It does not become a member, but it may call the cluster's actors.
         """
         node = announcement.node
         if node.capabilities.addressable_types and node.id not in self._machine.nodes:
@@ -130,7 +133,13 @@ class ReplicatedMembership(Membership):
             )
 
     def _check_directory(self, change: object) -> None:
-        """Refuse to run when this node registers while other members find their actors by etcd."""
+        """Stop this node if it registers in the Raft directory while another member uses an external directory.
+
+        An external directory is one in etcd or PostgreSQL. With two directories, the same actor could run twice.
+
+        Args:
+            change: a change to the Raft directory. All changes except this node's own registration are ignored.
+        """
         node = self._node
         if not isinstance(change, NodeChange) or change.node_id != node.node_id or change.record is None:
             return

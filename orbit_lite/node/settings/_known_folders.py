@@ -55,9 +55,9 @@ class _Note:
         return not self.node_id
 
     def may_mean(self, config: NodeConfig, given: Path | None) -> bool:
-        """Return whether a node that starts with `config` may be meant to use the state that this note points to.
+        """Return whether the user may have meant a node with `config` to use the data folder that this note records.
 
-        It may unless its settings name another cluster or another folder.
+        The answer is False if `config` names another cluster, or if `given` is not the end of that folder's path.
 
         Args:
             given: the relative `data_dir` that the user has chosen, if any.
@@ -67,20 +67,25 @@ class _Note:
         return config.cluster_id in (self.cluster_id, "default") and parts[len(parts) - len(tail) :] == tail
 
     def describes(self, config: NodeConfig) -> bool:
-        """Return whether a configuration with the same port is for this note's node, judged by its id or modules."""
+        """Return whether `config` is for the node that has written this note. The caller has compared the ports.
+
+        If `config` has a node id, the ids must be equal. Otherwise both must list the same actor modules, at least one.
+        """
         if config.node_id is not None:
             return str(config.node_id) == self.node_id
         return bool(self.modules) and sorted(config.actor_modules) == self.modules
 
 
 def check_folder(config: NodeConfig) -> None:
-    """Raise ConfigurationError if a node would start empty although it has state elsewhere on this machine.
+    """Raise ConfigurationError if a node would start without state, although its state is elsewhere on this machine.
 
-    A node starts empty if it founds a cluster, or serves from memory. An absolute `data_dir` is always accepted. A
-    relative `data_dir` is accepted unless the path of the node's earlier folder ends with it.
+    That happens if the node would found a new cluster in an empty folder, or would keep its state only in memory.
+
+    An absolute `data_dir` is always accepted. A relative `data_dir` is refused only if the path of the node's earlier
+    folder ends with it, which suggests that the node was started from the wrong working directory.
 
     Args:
-        config: the settings after `with_raft`, and before `identified`.
+        config: the settings as `with_raft` returns them, before `identified` fills in `data_dir` and `node_id`.
     """
     given = config.data_dir
     has_no_own_state = config.directory and config.state and not config.raft
@@ -93,11 +98,12 @@ def check_folder(config: NodeConfig) -> None:
 
 
 def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
-    """Raise ConfigurationError if a project's node would start without the state of the project's earlier nodes.
+    """Raise ConfigurationError if a project's node would start without the state that the project has used before.
 
     Args:
-        config: as for `check_folder`.
-        given: the `data_dir` that the user has chosen. The project's default folder is no such choice.
+        config: the settings as `with_raft` returns them, before `identified` fills in `data_dir` and `node_id`.
+        project: a text that identifies the user's project, such as a Django project.
+        given: the `data_dir` that the user has set. None if the project uses its default folder.
     """
     if config.join or config.seed_nodes or (given is not None and given.is_absolute()):
         return
@@ -116,13 +122,15 @@ def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
 
 
 def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Path | None, advice: str = "") -> None:
-    """Raise ConfigurationError if a note for the node's port says that this node has its state elsewhere.
+    """Raise ConfigurationError if this node has run on the same port before, with its state in another place.
+
+    Earlier starts are known from *notes*: small files in which each node on this machine records where its state is.
 
     Args:
-        pattern: a glob for the rest of the note's file name, after the port.
+        pattern: a glob that selects the notes. It matches the part of their file names that follows the port.
         folder: the empty folder that the node would use, if any.
         given: the relative `data_dir` that the user has chosen, if any.
-        advice: see `_refusal`.
+        advice: further sentences for the error message, on how to resume. Each is followed by a space.
     """
     for note in _notes(f"{config.port}-{pattern}"):
         if note.describes(config) and note.may_mean(config, given):
@@ -133,13 +141,14 @@ def _check_port(config: NodeConfig, pattern: str, folder: Path | None, given: Pa
 def _refusal(
     subject: str, note: _Note, config: NodeConfig, folder: Path | None, override: str, *, advice: str
 ) -> ConfigurationError:
-    """Return the error for a node that would start without the state that its note names.
+    """Return the error for a node that is about to start without its earlier state.
 
     Args:
         subject: how the message names the node.
+        note: the record of where that state is.
         folder: the empty folder that the node would use, if any.
-        override: the advice on how to start afresh, for a node without a folder.
-        advice: further sentences on how to resume, each followed by a space.
+        override: tells the user how to start a new, empty node on purpose. Used only if `folder` is None.
+        advice: further sentences on how to resume with the earlier state. Each is followed by a space.
     """
     mistake = "start without it"
     if folder is not None:
@@ -181,10 +190,13 @@ def _remember_folder(config: NodeConfig, suffix: str) -> None:
 
 
 def _write(note: _Note, name: str, suffix: str, home: Path) -> None:
-    """Write a note to the file `name + suffix`, and delete the notes with the same name and other suffixes.
+    """Save a note, the record of where a node keeps its state, in the file `name + suffix`.
+
+    Earlier notes whose file names begin with `name` are deleted.
 
     Args:
-        home: the folder in which the node works. A node in a temporary folder leaves no permanent note.
+        home: the folder in which the node works. If that folder is temporary, as in a test, no note is written, unless
+            the folder for notes is temporary, too.
     """
     try:
         if _is_temporary(home) and not _is_temporary(_place()):

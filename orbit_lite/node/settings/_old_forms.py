@@ -23,12 +23,13 @@ def _timings(config: RaftConfig) -> dict[str, float]:
 
 
 def _contacts(seeds: Mapping[Any, str], data_dir: Path | None, old: str) -> tuple[str, ...]:
-    """Return the addresses to join for the deprecated `raft.join = true`: those of the seed nodes.
+    """Convert the deprecated setting `raft.join = true` to a list of addresses to join: those of the seed nodes.
 
-    A new node needs addresses, because it trusts no leader that it has not asked itself.
+    Raises ConfigurationError for a new node without seed nodes. Such a node cannot just wait for a leader to call it,
+    because it trusts a leader only after it has contacted the cluster itself.
 
     Args:
-        old: the deprecated setting as the user wrote it, for the error.
+        old: the deprecated setting as the user wrote it, for the error message.
     """
     if not seeds and (data_dir is None or not raft_directory(data_dir).exists()):
         raise ConfigurationError(f'{old} names no node to join: write join = ["HOST:PORT"], or pass --join HOST:PORT')
@@ -83,10 +84,11 @@ def own_timing(config: NodeConfig, name: str) -> float | None:
 
 
 def founding_alone(config: NodeConfig) -> NodeConfig:
-    """Return the configuration for `raft=True` without `new_cluster`, `join` or seed nodes.
+    """Return the configuration for a node that has `raft=True`, but no `new_cluster`, `join` or seed nodes.
 
-    A node with a name and a new folder founds a cluster, which is deprecated. A former member must not: its cluster
-    would split.
+    If the node has a `node_id` and an unused data folder, `new_cluster` is turned on, with a deprecation warning. It
+    stays off if the folder shows that the node was a member before. Such a node would otherwise found a second cluster
+    beside its old cluster.
     """
     folder = config.data_dir
     if folder is None or config.node_id is None or config.directory or config.state:

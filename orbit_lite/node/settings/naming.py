@@ -31,11 +31,12 @@ _DRAWN_LENGTH = 8
 
 
 def with_raft(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with Raft on if its data_dir needs that.
+    """Return the configuration with Raft turned on if the node's `data_dir` calls for it.
 
-    If the folder has or had a log, Raft stays on: otherwise the node would serve without that state. With an empty
-    folder, a node that names no other node is a cluster of its own, unless etcd and a database leave nothing for Raft
-    to keep.
+    If the folder has or once had a Raft log, Raft is on. Otherwise the node would serve without the state in that log.
+
+    If the folder is new and the settings name no other nodes, the node founds a cluster of its own. The exception is a
+    node with both the settings `directory` and `state`. It keeps everything on external servers, and so needs no Raft.
     """
     if config.raft and not (config.new_cluster or config.join or config.seed_nodes):
         return cast(NodeConfig, _compat.load("node.settings._old_forms").founding_alone(config))
@@ -49,11 +50,15 @@ def with_raft(config: NodeConfig) -> NodeConfig:
 
 
 def identified(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with data_dir and node_id filled in.
+    """Return the configuration with `data_dir` and `node_id` filled in, if they are not set.
 
-    data_dir becomes a folder of the current directory, named after the node or else after its port. node_id becomes the
-    name in that folder, or a new one. Raises ConfigurationError if the folder holds state without a name. Writes
-    nothing: see `keep_name`.
+    The default `data_dir` is a folder in the current directory. Its name comes from the node's id if that is set, or
+    else from the node's port. The default `node_id` is the id that is saved in the data folder, or else a new random
+    id.
+
+    This function writes nothing; `keep_name` saves the id later.
+
+    Raises ConfigurationError if the folder has a node's state, but neither the folder nor the settings give the id.
     """
     drawn = NodeId("node-" + "".join(secrets.choice(_ALPHABET) for _ in range(_DRAWN_LENGTH)))
     folder = config.data_dir or Path(_folder_name(config, drawn))

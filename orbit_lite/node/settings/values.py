@@ -45,9 +45,10 @@ def _read_node_id(value: object) -> NodeId:
 
 
 def derived_seed_id(url: str) -> NodeId:
-    """Return the id of a seed that has not reported its own yet: `node-10.0.0.1-50051`, as in Orbit-RS.
+    """Return a provisional id for the seed node at this URL, to be used until that node reports its real id.
 
-    No node chooses such an id for itself.
+    The id is made from the host and port, as in Orbit-RS: `node-10.0.0.1-50051`. The ids that nodes generate for
+    themselves never have this form.
     """
     return NodeId("node-" + url.partition("://")[2].replace(":", "-"))
 

@@ -132,7 +132,11 @@ class Link(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        """Handle received messages. If one is unreadable, or a `tell` fails, asyncio logs that and breaks the link."""
+        """Handle the messages that have arrived from the other end. asyncio calls this method.
+
+        It raises if a message cannot be decoded, or if the handler of a one-way call (`tell`) raises. asyncio then logs
+        the error, and closes the connection.
+        """
         self._incoming += data
         if b"\n" in data:
             *lines, self._incoming = self._incoming.split(b"\n")

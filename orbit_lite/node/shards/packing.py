@@ -102,7 +102,11 @@ def _fields(kind: Any) -> list[str]:
 
 @lru_cache(16_384)
 def _actor(addressable_type: str, kind: str, key: str) -> AddressableReference:
-    """Return an actor's reference, from a cache. Each commit names an actor, and the cache saves checks and hashing."""
+    """Build an actor reference from its type, the kind of its key, and the key's text.
+
+    The results are cached. Each commit that shards exchange names an actor, and the cache avoids validating and hashing
+    the same reference again.
+    """
     return AddressableReference(addressable_type, Key.parse(key, KeyKind[kind]))
 
 

@@ -69,11 +69,13 @@ def registration_of(cls: type, given: Mapping[str, object]) -> Registration:
 
 
 def export(value: Any, what: str, near: str = _MAIN) -> Any:
-    """Return a form of the value from which another shard can `load` it.
+    """Convert a value to a form that can be sent to another shard, which rebuilds the value with `load`.
+
+    Plain data is copied. Most other values are sent as the name under which the other shard can import them.
 
     Args:
-        what: the value's name in errors.
-        near: a module that may have the value at its top level.
+        what: how error messages name the value.
+        near: the first module whose global variables are searched for the value, if the value has no name of its own.
 
     Raises:
         ConfigurationError: the value is neither plain data nor importable.

@@ -79,9 +79,10 @@ class Proxy:
         self.tick()
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the address of a node that the shard does not know.
+        """Look up a node's address for the shard, which has not found that node in its own cache.
 
-        If that node is a member, send the shard the members first: the shard needs the membership token to call it.
+        If the node is a member, first send the shard the current list of members. That list has the membership token
+        that the shard's calls to the node must carry, to show that they come from within the cluster.
         """
         url = await self._directory.resolve_node(node_id)
         if any(view.node.id == node_id for view in self._directory.members()):
@@ -98,9 +99,10 @@ class Proxy:
         self._watched.clear()
 
     async def release_lost(self) -> None:
-        """Release, in the directory, the actors that `detach` has given up.
+        """Release a dead shard's actors in the directory, so that they can be placed anew. `detach` lists them.
 
-        After a failure, the next call of this method or the actor's next use tries again.
+        If a release fails, this method returns without an error. The release is tried again at the next call of this
+        method, or when the actor is next used.
         """
         lost = self._ownership.given_up
         for start in range(0, len(lost), _RELEASED_AT_ONCE):
@@ -122,9 +124,10 @@ class Proxy:
     # ------------------------------------------------------------ keeping the shard up to date
 
     def tick(self) -> None:
-        """Extend the shard's lease, and check whether some of its actors may still run there.
+        """Extend the shard's lease, and revoke the shard's permission for actors that this node may no longer run.
 
-        Call it many times within each lease.
+        Each call checks only a limited number of the shard's actors. Call this many times within the duration of one
+        lease.
         """
         self._ticked = monotonic()
         self._clock_offset = self._ticked - asyncio.get_running_loop().time() - 0.001  # uvloop rounds down to that
@@ -178,9 +181,11 @@ class Proxy:
     # ------------------------------------------------------------ what the shard calls
 
     async def locate(self, reference: AddressableReference) -> NodeId:
-        """Return the actor's node. If the shard may run the actor, also grant it the actor's epoch. Raises OrbitError.
+        """Return the node on which the actor runs. Raises OrbitError.
 
-        The grant is a separate message, so that it keeps its place in the order of grants and revocations.
+        If the actor belongs in the shard that this proxy serves, also send that shard a grant: the permission to run
+        the actor under its current epoch. The grant is a message of its own, and not part of the result. This way, the
+        shard gets all grants and revocations in the order in which they were made.
         """
         home = await self._ownership.home_of(reference, was_forwarded=False)
         if home != self._node_id or not self._is_its(reference):

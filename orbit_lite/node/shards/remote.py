@@ -68,7 +68,10 @@ class RemoteDirectory:
         self._homes[reference] = home
 
     def set_awaited(self, addressable_type: str, reason: str | None) -> None:
-        """Cache why lookups of an actor type have to wait. This is shard 0's answer to an earlier `awaited`."""
+        """Cache the reason why actors of this type cannot be placed at the moment, or None if they can.
+
+        Shard 0 calls this after the method `awaited` has asked it for that reason.
+        """
         self._awaited[addressable_type] = reason
 
     def set_members(self, changed: Mapping[NodeId, NodeInfo], gone: Collection[NodeId]) -> None:
@@ -81,10 +84,11 @@ class RemoteDirectory:
         news.set()
 
     def trim(self, active: Collection[AddressableReference]) -> None:
-        """Free memory: drop the cached nodes of actors, and give up unused permissions to run actors under epoch 0.
+        """Free memory: clear the cache of actors' locations, and hand back unused permissions to run actors.
 
-        A permission is unused if its actor was not in `active` at two calls in a row. Nothing else ever releases a
-        permission of epoch 0.
+        Only permissions with epoch 0 are handed back. That epoch is used in clusters without consensus on placement,
+        and nothing else ever releases such a permission. A permission counts as unused if its actor is missing from
+        `active` in two successive calls of this method.
         """
         self._awaited.clear()
         self._homes.clear()
@@ -151,7 +155,7 @@ class RemoteDatabase:
         self.last_outage = moment
 
     def set_has_strangers(self, has_strangers: bool) -> None:
-        """Store whether nodes of other clusters use the database's schema, as shard 0 reports it."""
+        """Record whether nodes of other clusters ("strangers") use the same database schema. Shard 0 calls this."""
         self.has_strangers = has_strangers
 
     async def runs_of_strangers(self, actor: AddressableReference) -> Collection[str]:
@@ -179,10 +183,11 @@ class RemoteRecords:
         self.index = index
 
     def set_clock(self, base_ms: int) -> None:
-        """Make this shard's clock follow shard 0's.
+        """Set this shard's clock to the time of shard 0.
 
         Args:
-            base_ms: the time of shard 0's records minus the monotonic clock, in milliseconds; see `Reading`.
+            base_ms: shard 0's `Records.now()` minus the machine's monotonic clock, in milliseconds. Adding the
+                monotonic clock to it gives the current time.
         """
         self._clock.readings = dict.fromkeys(range(2), Reading(base_ms))  # twice, to outvote the machine's clock
 
@@ -193,15 +198,19 @@ class RemoteRecords:
                 listener(end)
 
     def life_ended(self, actor: AddressableReference, epoch: int) -> None:
-        """Remember that the actor's activation with this epoch has ended. This answers an earlier `is_alive`."""
+        """Record that the actor's activation with this epoch has ended, so that `is_alive` returns False for it.
+
+        Shard 0 calls this after `is_alive` has asked it about the activation.
+        """
         if len(self._ended) >= _MOST_ENDED:
             self._ended.clear()
         self._ended[actor] = epoch
 
     def watch(self, transaction: str) -> None:
-        """Ask shard 0 to report the end of a transaction.
+        """Ask shard 0 to notify this shard when a transaction commits or aborts.
 
-        If the transaction commits before this request arrives, no report comes. `Locks` then asks for the outcome.
+        No notification comes if the transaction commits before shard 0 gets this request. The shard's table of actor
+        locks (`Locks`) covers that case by asking for the transaction's outcome itself.
         """
         self._link.tell("watch", transaction)
 
@@ -227,9 +236,10 @@ class RemoteRecords:
         return self._link.ask("commit", changes)
 
     def __getattr__(self, name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
-        """Return a function that runs the async `Records` method of this name in shard 0.
+        """Return a function that calls the async `Records` method of this name in shard 0.
 
-        So a new method of `Records` needs no code here.
+        This forwards every such method that the class does not define itself, including any that is added to `Records`
+        later.
         """
         if not inspect.iscoroutinefunction(getattr(Records, name, None)):
             raise AttributeError(name)

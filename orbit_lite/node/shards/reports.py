@@ -65,7 +65,10 @@ def plain(samples: Iterable[Sample]) -> list[PlainSample]:
 
 
 def counters(samples: Iterable[Sample]) -> list[Sample]:
-    """Return the samples that must never go down, not even when their shard dies."""
+    """Return only the samples of cumulative metrics, which are counters and histograms.
+
+    The node's totals for these metrics must never decrease. So their last values are kept when a shard dies.
+    """
     return [one for one in samples if one.name.endswith("_total") or isinstance(one.value, Histogram)]
 
 
@@ -111,7 +114,11 @@ class Forwarder(logging.Handler):
         logging.root.removeHandler(self)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Send the event. It keeps its format string where possible, by which repeated events are recognised."""
+        """Send a log record to shard 0.
+
+        Where possible, the format string and its arguments are sent separately, instead of the formatted message.
+        Repeated log messages are recognised by their format string.
+        """
         try:
             fields = {name: _scalar(value) for name, value in vars(record).items()}
             fields |= {"msg": record.getMessage(), "args": (), "exc_info": None, "exc_text": None}
@@ -146,7 +153,10 @@ def _has_output(handler: logging.Handler) -> bool:
 
 
 def _label_of(logger: logging.Logger, handler: logging.Handler) -> str:
-    """Return a text that is the same for a handler and for its twin in another shard."""
+    """Return a label for a log handler, made of its logger's name, its class and its own name.
+
+    When the application configures logging in the same way in each shard, the corresponding handlers get equal labels.
+    """
     return f"{logger.name} {type(handler).__qualname__} {handler.name}"
 
 
@@ -155,12 +165,13 @@ def _scalar(value: object) -> object:
 
 
 def replay(shard: int, fields: dict[str, Any], error: str, served: Sequence[str] = ()) -> None:
-    """Log, in shard 0, an event that another shard's `Forwarder` has sent.
+    """Log, in shard 0, a record that another shard's `Forwarder` has sent.
 
     Args:
         fields: the attributes of the log record.
-        error: the text of the event's traceback, or "".
-        served: the labels of the handlers that have got the event in that shard. Their twins here are skipped.
+        error: the text of the record's traceback, or "".
+        served: the labels (`_label_of`) of the handlers that have already written the record in the other shard.
+            Handlers with the same labels are skipped here, so that the record is not written twice.
     """
     record = logging.makeLogRecord(fields | {"shard": shard})
     if error:

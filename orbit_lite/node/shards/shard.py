@@ -96,7 +96,7 @@ class _Certificates:
     record: SecurityRecord = field(default_factory=SecurityRecord)
 
     async def obtain(self) -> None:
-        """Do nothing: the files are there."""
+        """Do nothing, because shard 0 has already obtained the certificate files."""
 
 
 class Shard:
@@ -170,7 +170,11 @@ class Shard:
         self._on_loaded()
 
     def set_certificates(self, record: bytes) -> None:
-        """Load a snapshot of the cluster's record of certificates, and read the node's certificate files again."""
+        """Update this shard's list of the cluster's issued certificates, and reload the node's certificate files.
+
+        Args:
+            record: a snapshot of that list, taken in shard 0.
+        """
         self._certificates.record.restore(record)
         self._protection.refresh()
 
@@ -200,7 +204,10 @@ class Shard:
             self._directory.trim(self._actors.active)
 
     async def _enforce_lease(self) -> None:
-        """End the actors when the lease expires. Shard 0 asks for that, too, unless it is frozen."""
+        """Deactivate this shard's actors whenever its lease expires. Runs until cancelled.
+
+        Shard 0 normally orders that itself. This loop is for the case that shard 0 hangs.
+        """
         while True:
             left = self._directory.lease_ends - time.monotonic()
             if -math.inf < left <= 0:
@@ -235,7 +242,10 @@ class Shard:
         await self._server.wait_closed()
 
     async def close(self) -> None:
-        """Stop the shard at once. Actors that are still active may run elsewhere by now, so they save nothing."""
+        """Stop the shard at once.
+
+        Actors that are still active are dropped without saving anything, because another node may already run them.
+        """
         self._directory.set_lease(-math.inf)
         await self._actors.give_way()
         await self._parts.close()

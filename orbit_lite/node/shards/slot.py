@@ -113,7 +113,11 @@ def _run_in_interpreter(*descriptors: int) -> None:
 
 
 def _boot_interpreter(path: tuple[str, ...], descriptors: tuple[int, ...]) -> None:
-    """Run a shard. It uses no globals, so a new interpreter can run it before it knows where this package is."""
+    """Run a shard in a new subinterpreter, after setting that interpreter's `sys.path` to `path`.
+
+    This function must use no global names. The new interpreter runs it before `sys.path` is set, and cannot import this
+    module yet.
+    """
     import sys  # noqa: PLC0415
 
     sys.path[:] = path
@@ -250,9 +254,11 @@ class Slot:
         return ending
 
     def tick(self, seconds: float) -> None:
-        """Extend the shard's lease, and end the shard if it has been silent too long.
+        """Extend the shard's lease, and end the shard if it has sent no report for too long.
 
-        Silence is the sum of `seconds` over the ticks, so that a pause of shard 0 does not count against the shard.
+        Args:
+            seconds: the interval between two calls. The time without a report is measured by adding up these intervals,
+                and not by a clock. So if shard 0 itself is paused, that time does not count against the shard.
         """
         self._silence += seconds
         if self.link is None or self.carrier is None:
@@ -274,7 +280,10 @@ class Slot:
         return f"shard {self.index} is down: {self._failure}"
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the metrics of the shard and of the shards that it has replaced. A series may come twice."""
+        """Yield the metrics of the running shard, and the last counters of the dead shards that it has replaced.
+
+        So the same metric, with the same labels, may be yielded twice. The caller must add up such samples.
+        """
         yield from self._inherited
         yield from self.report.samples()
         labels = {"shard": str(self.index)}

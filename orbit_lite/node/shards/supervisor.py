@@ -225,9 +225,12 @@ class Supervisor:
         return is_alone
 
     async def expect_others(self, timeout: float) -> None:
-        """Prepare the shards of a lone node for a second member: replace their endless leases by expiring leases.
+        """Prepare this node's shards before a second member joins the cluster.
 
-        Raises ChangeRefused unless every shard has confirmed that within `timeout` seconds.
+        While the node is the only member, its shards have leases that never expire. With a second member, which could
+        take over their actors, that is unsafe. So this method replaces those leases with leases that expire.
+
+        Raises ChangeRefused unless every shard has confirmed the change within `timeout` seconds.
         """
         self._expects_others = True
         if self._has_promised:
@@ -301,15 +304,19 @@ class Supervisor:
         self._tell("set_levels", levels())
 
     def set_held(self, is_held: bool) -> None:
-        """Make new calls wait in all shards (True), or let them run again (False); see `ActorSystem.hold`."""
+        """Make new calls wait in all other shards if `is_held` is True. If it is False, let those calls go on.
+
+        See `ActorSystem.hold`.
+        """
         self._is_held = is_held
         self._check_grants()
         self._tell("hold" if is_held else "let_in")
 
     def command(self, name: str, *arguments: object) -> Awaitable[list[Any]]:
-        """Call the `ActorSystem` method `name` in all other shards, and return the results of the shards that survive.
+        """Call the `ActorSystem` method `name` in all shards except shard 0, and return their results.
 
-        First, each shard loses its permission for the actors that this node may no longer run.
+        A shard that dies during the call is left out of the results. Before the call, this method revokes each shard's
+        permission for the actors that this node may no longer run.
         """
         self._check_grants()
         return self._ask(name, *arguments, timeout=None)  # a shard that hangs is ended
@@ -386,10 +393,12 @@ class Supervisor:
 
 @contextmanager
 def _socket_folder(data_dir: Path | None) -> Iterator[str]:
-    """Yield a new folder that only this user can enter, and remove it afterwards. Raises OSError.
+    """Yield a new folder for the shards' Unix sockets, and remove it afterwards. Raises OSError.
 
-    If all processes of a node are killed at once, none can remove it. So its node holds a lock in it, which ends with
-    the process, and each node that starts removes the folders whose lock is free.
+    Only the current user can enter the folder.
+
+    A node that is killed leaves its folder behind, so this function also removes the folders of dead nodes. To
+    recognise those, each node locks a file in its folder. The system releases the lock when the node's process ends.
     """
     try:
         parent = tempfile.gettempdir()

@@ -74,7 +74,11 @@ class ShardActors(ActorSystem):
 
 
 class NodeActors(ShardActors):
-    """The actor system of shard 0, whose overridden methods cover all shards. Counts are up to a second old."""
+    """The actor system of shard 0, which acts for the whole node.
+
+    The methods that this class overrides apply to the actors of all shards. Counts, such as that of active actors, use
+    the other shards' latest reports, and so may be up to a second old.
+    """
 
     others: Supervisor
 
@@ -164,9 +168,10 @@ class NodeActors(ShardActors):
 
 
 def _refuse_other_shards() -> None:
-    """Raise ConfigurationError if an actor outside shard 0 calls through a global `OrbitNode`.
+    """Raise ConfigurationError if the current code runs in an actor outside shard 0.
 
-    In such a shard, that object is an unstarted copy, or belongs to another thread.
+    Such an actor must not make calls through an `OrbitNode` that the program keeps in a global variable. The node runs
+    in shard 0. In any other shard, that variable holds a copy that was never started, or an object of another thread.
     """
     owner = None if (call := current_call.get()) is None else call.owner
     if isinstance(owner, ShardActors) and not isinstance(owner, NodeActors):
