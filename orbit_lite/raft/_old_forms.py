@@ -15,7 +15,14 @@ from orbit_lite.raft import RaftConfig, RaftConsensus, RaftMetrics, SnapshotMeta
 
 
 def named(machines: Mapping[str, object] | None, **old: StateMachine | None) -> dict[str, object]:
-    """Merge the state machines from deprecated arguments into `machines`, under their names in the log."""
+    """Return `machines` plus the state machines that were passed through deprecated arguments.
+
+    Args:
+        old: those state machines. Each keyword is the name that the machine has in the log. None is skipped.
+
+    Raises:
+        ConfigurationError: a name is in both `machines` and `old`.
+    """
     given = {name: machine for name, machine in old.items() if machine is not None}
     if twice := given.keys() & (machines or {}).keys():
         raise ConfigurationError(f"machines: {min(twice)!r} is given twice: leave out the deprecated argument")

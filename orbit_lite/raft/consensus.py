@@ -52,8 +52,9 @@ class RaftConsensus:
 
     Args:
         node_id: this node's id.
-        cluster_nodes: the nodes that found the cluster, the same on each founder. Pass a dict of addresses if the
-            transport needs them. Once the store belongs to a cluster, the store decides who the members are.
+        cluster_nodes: the founding nodes of a new cluster. Every founder must pass the same nodes. Pass a dict from
+            node id to address if the transport needs addresses. On later starts, the members are read from the store
+            instead.
         store: a SqliteLogStore, or a MemoryLogStore for tests. The caller closes the store.
         machines: the replicated state machines, by name.
         join: True if this node is not a founder. It then waits until `add_node` on the leader adds it.
@@ -329,17 +330,19 @@ class RaftConsensus:
         leader. The first command of a state machine, or of a new version, waits until every member has confirmed that
         it has that machine.
 
-        The command is retried through a change of leader, and is applied once. That of a `LargeStateMachine` is retried
-        only while it has certainly not reached the log.
+        If the leader changes, the command is retried, and is still applied only once. A `LargeStateMachine` cannot
+        recognise retries, so its commands are retried only if they have certainly not reached the log.
 
         Args:
-            client: the caller's name. With `client` and `seq`, you can also repeat the call itself, as after a crash.
+            client: a name for the caller. If you pass `client` and `seq`, you can safely repeat the call yourself, for
+                example after a crash.
             seq: a number that grows with each new command of that client. A number that was used before returns the
                 earlier result, and applies nothing.
-            since: the `applied_index` that any node had before the client's first command. Pass it to retry safely
-                through another node. By default it is this node's index from when it first heard of the client.
+            since: the `applied_index` of any node, read before the client's first command. Pass it if you may repeat
+                the call on another node. The default is this node's commit index at the time when it first saw the
+                client.
             version: the `command_version` that a machine needs for this command.
-            timeout: seconds.
+            timeout: the most seconds to wait.
             kind: deprecated, as is a call without `machine`.
 
         Raises:
@@ -545,7 +548,10 @@ class RaftConsensus:
         self._running().peers.admit(node_id, store)
 
     def confirmed_by(self, node_id: NodeId) -> tuple[int, int]:
-        """Return the term and the log index up to which a node has confirmed our log while this node leads."""
+        """Return this leader's term, and the log index up to which a follower has confirmed having the log.
+
+        Return (0, 0) if this node is not the leader, or if the follower has confirmed nothing.
+        """
         return self.core.confirmed_by(node_id)
 
     async def meet(self, node_id: NodeId, store: str) -> None:

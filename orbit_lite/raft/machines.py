@@ -81,14 +81,21 @@ def as_failure_of(name: str, action: str) -> Iterator[None]:
 
 
 def version_name(machine: str, version: int) -> str:
-    """Return the name of the placeholder machine for one version of a state machine's commands, such as `ledger.v2`."""
+    """Return the name that stands for one version of a state machine's commands, such as `ledger.v2`.
+
+    A node that supports the version has an empty state machine of this name. So the check that all members have a state
+    machine also works for versions.
+    """
     return f"{machine}.v{version}"
 
 
 def _with_versions(machines: StateMachines) -> StateMachines:
-    """Return the state machines, plus a placeholder machine for each command version above 1.
+    """Return the state machines, plus an empty machine for each version of their commands from version 2 on.
 
-    Raises ConfigurationError.
+    For example, a machine `ledger` with `command_version = 3` adds `ledger.v2` and `ledger.v3`. By these names, members
+    tell each other which versions they support.
+
+    Raises ConfigurationError if a `command_version` is invalid, or if such a name is already taken.
     """
     complete = dict(machines)
     for name, machine in machines.items():
@@ -303,7 +310,8 @@ class Machines:
 
         Args:
             configuration: the configuration in force at the last applied entry.
-            for_first_release: write exactly one piece of each machine that release f0ac31c knows, as it expects.
+            for_first_release: use the format that this library's first release (f0ac31c) can read. Each machine that
+                this release knows is then included even if it is unused, and its state is not split into pieces.
 
         Raises:
             InternalError: a machine has failed.

@@ -114,7 +114,10 @@ class Observers:
 
 
 class Changes:
-    """Detects changes of the core's role, leader or term, and tells the observers and the waiting tasks."""
+    """Detects when the Raft core's role, leader or term has changed.
+
+    It then notifies the user's callbacks (`Observers`), and wakes the tasks that are blocked in `wait`.
+    """
 
     def __init__(self, core: RaftCore, observers: Observers, metrics: RaftMetrics) -> None:
         self._core = core

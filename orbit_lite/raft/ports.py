@@ -46,15 +46,19 @@ __all__ = [
 class StateMachine(Protocol):
     """Replicated state. It must be deterministic: equal commands in equal order give equal states and results.
 
-    A state machine that learns new commands may have an attribute `command_version`: 2, then 3 and so on. Propose those
-    commands with that `version`, and none reaches a member that does not know it.
+    If you add new kinds of commands to a state machine, set its attribute `command_version` to 2, next time to 3, and
+    so on. Pass that number as `version` when you propose such a command. The command then enters the log only if all
+    members support that version.
     """
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply one committed command. The result goes to the proposer, and is kept in case the proposal is retried.
+        """Apply one committed command, and return its result.
 
-        Report an invalid command in the result. An exception stops the node, because replicas that fail
-        differently have different states.
+        The result is returned to the caller of `propose`. The cluster also saves it, to answer a retry of the same
+        proposal.
+
+        Do not raise for an invalid command; describe the problem in the result instead. An exception stops the node. It
+        might not occur on the other members, and their states would then differ from this node's state.
         """
         ...
 
@@ -73,21 +77,27 @@ class StateMachine(Protocol):
 
 @runtime_checkable
 class LargeStateMachine(Protocol):
-    """A state machine whose state is never in memory as a whole, and survives a restart in its own file.
+    """A state machine that keeps its state in a file of its own, so that the state need not fit into memory.
 
-    Snapshots of the log do not contain its state: the log and the file are enough together. A node whose file is
-    missing, damaged or too old gets the state from another member. So a machine that finds its file damaged at the
-    start moves it aside, and starts empty.
+    Raft's snapshots do not contain this state. After a restart, the node continues from the file, and applies the later
+    entries from the log.
 
-    It has no client sessions. Commands that must take effect once need ids, which the machine keeps with its state.
+    If the file is missing, damaged or too old for the log, the node copies the state from another member. So if a
+    machine finds its file damaged at the start, it should move the file aside, and start empty.
+
+    The cluster does not recognise retried commands for such a machine. If a command must take effect only once, give it
+    an id, and let the machine store the ids that it has seen.
     """
 
     @property
     def applied_index(self) -> int:
-        """Index of the last entry in the state; 0 for none.
+        """The index of the last log entry that the state includes; 0 if there is none.
 
-        The file must contain this index, and change it together with the entry's effects. Entries up to it are not
-        applied again. After a crash the state may be any earlier one since the last `sync`, if it is complete.
+        The machine must store this index in its file, atomically with the effects of the entry. After a restart,
+        entries up to this index are not applied again.
+
+        A crash may lose the entries that were applied since the last `sync`. But the state must then be exactly the
+        state at some earlier index, with no entry applied in part.
         """
         ...
 
@@ -96,28 +106,41 @@ class LargeStateMachine(Protocol):
         ...
 
     def sync(self) -> None:
-        """Return when everything that was applied before the call is durable: the log drops it then.
+        """Make the effects of all entries that were applied before this call durable, and then return.
 
-        Called in another thread while entries are applied. An exception stops the node.
+        Afterwards, the node may delete those entries from its log.
+
+        This is called in another thread, while further entries are being applied. An exception stops the node.
         """
         ...
 
     def snapshot(self) -> tuple[int, Iterator[bytes]]:
-        """Return the state at one moment in pieces of at most 1 MiB, and its `applied_index`.
+        """Return a consistent copy of the state, to be sent to another member.
 
-        It contains everything that was applied before the call. Called in another thread; other threads apply entries
-        and take further snapshots while the pieces are read, which takes as long as the receiver does. A generator is
-        closed when nobody wants the rest.
+        The copy must include all entries that were applied before the call.
+
+        This is called in another thread. The pieces are read only as fast as the other member receives them. Meanwhile,
+        other threads may apply entries and call `snapshot` again. If the iterator is a generator, it is closed when the
+        transfer ends early.
+
+        Returns:
+            The `applied_index` of the copy, and an iterator over the copy in pieces of at most 1 MiB.
         """
         ...
 
     def restore_pieces(self, index: int, pieces: Iterator[bytes]) -> None:
-        """Replace the whole state with the pieces of a `snapshot` at `index`, completely or not at all.
+        """Replace the whole state with a copy that another member's `snapshot` has returned, completely or not at all.
 
-        Called in another thread while nothing is applied. The pieces come as they arrive, and the last one only if all
-        are undamaged. Let exceptions from `pieces` propagate: they mean that the rest will not arrive, and another
-        attempt follows, as it does after StoreCorrupt and the OSError of a full disk. Until then the state is the old
-        one, or empty with index 0.
+        This is called in another thread, while no entries are applied.
+
+        If `pieces` raises an exception, the transfer has failed. Let that exception propagate, and the node will try
+        again. It also tries again if this method raises StoreCorrupt, or an OSError for a full disk. After a failed
+        attempt, the state must be either the old state, or empty with an `applied_index` of 0.
+
+        Args:
+            index: the last log entry that the copy includes.
+            pieces: yields the pieces as they arrive. It yields the last piece only if the checksum of all pieces is
+                right.
         """
         ...
 
@@ -140,10 +163,12 @@ class LogStore(Protocol):
 
     @property
     def life(self) -> str:
-        """The store's incarnation: `NUMBER-RANDOM`, new each time the store is opened. The number grows and is durable.
+        """The store's incarnation: a text `NUMBER-RANDOM` that is new each time the store is opened.
 
-        By it, peers detect a node on an older copy of its store. Empty for a store that cannot be copied, such as a
-        store in memory.
+        The number is saved in the store, and grows with each opening. Peers remember the latest incarnation that they
+        have seen, and so notice if a node is started on an older copy of its store.
+
+        It is empty for a store that cannot be copied, such as a store in memory.
         """
         ...
 
@@ -174,22 +199,29 @@ class LogStore(Protocol):
         ...
 
     def settle(self) -> None:
-        """Finish the work of the latest `save` for which its caller need not wait.
+        """Do any work that the latest `save` has put off, so that `save` could return sooner.
 
-        Called after each `save`, in the same thread. Work that is left is done before the next write and before
-        closing.
+        The node calls this after each `save`, in the same thread. If any such work is still undone at the next write or
+        at `close`, the store does it first.
         """
         ...
 
     def draft_snapshot(self, offset: int, data: bytes) -> None:
-        """Append `data` to the draft of this node's next snapshot. Offset 0 starts a new draft.
+        """Write the next part of a new snapshot of this node. The unfinished snapshot is called the *draft*.
 
-        The draft has no effect before `write_snapshot`. Other writes may come in between.
+        The draft has no effect until `write_snapshot` makes it the current snapshot. Other writes to the store may
+        happen between two calls of this method.
+
+        Args:
+            offset: the number of bytes that the draft has so far. 0 starts a new draft.
         """
         ...
 
     def write_snapshot(self, meta: SnapshotMeta, *, first_index: int) -> None:
-        """Replace the older snapshot with the draft, and drop the log before first_index."""
+        """Make the snapshot that was written with `draft_snapshot` the current snapshot, in place of the older one.
+
+        Also delete the log entries before `first_index`.
+        """
         ...
 
     def read_snapshot(self, meta: SnapshotMeta, offset: int, size: int) -> bytes:
@@ -263,10 +295,12 @@ class AskingTransport(Protocol):
 
 @runtime_checkable
 class LiteRaftTransport(RaftTransport, Protocol):
-    """Sends the RPCs that only nodes of this library have.
+    """A `RaftTransport` that also sends the RPCs which this library adds to RequestVote and AppendEntries.
 
-    A peer that does not know an RPC answers UNIMPLEMENTED (OrbitError.code). With a plain RaftTransport, consensus
-    works without pre-vote, transfer and forwarding, and never cuts the log.
+    If a peer does not know such an RPC, the method raises an OrbitError whose `code` is UNIMPLEMENTED.
+
+    Consensus also works with a plain `RaftTransport`. It then has no pre-vote, no leadership transfer and no forwarding
+    to the leader, and it never compacts the log.
     """
 
     async def send_pre_vote(self, target: NodeId, request: PreVoteRequest) -> PreVoteResponse: ...

@@ -87,9 +87,12 @@ class Overdue(Exception):
 class Proposals:
     """Delivers the result of each applied entry to the callers that proposed it.
 
-    Callers wait by log index. A proposal was lost if an entry of another term has its index. It was also lost if an
-    earlier index has an entry of a later term, because terms never decrease along the log. So no caller waits until
-    the new leader's log is as long as the old leader's.
+    Each caller waits for the log index and term that its proposal has got. The proposal fails as lost if the entry that
+    is applied at that index has another term.
+
+    It also fails as soon as an entry of a later term is applied at an earlier index. Terms never decrease along the
+    log, so the proposal can no longer be committed. Without this rule, the caller would wait until a new leader's log
+    had grown to the proposal's index.
     """
 
     def __init__(self) -> None:
@@ -134,7 +137,11 @@ class Proposals:
             _settle(result, index, term, outcome)
 
     def recognise(self, command: object, outcome: bytes | OrbitError) -> None:
-        """Deliver the result of an applied command to its proposer, if this node forwarded it as a batch."""
+        """Complete a waiting proposal with `outcome` if the command that was just applied is that proposal's command.
+
+        This works only for the proposals in `batches`. Their commands name their author and have a number, so they are
+        unique. Such a proposal need not wait until the leader has reported its log index.
+        """
         for proposal, batch in self.batches.items():
             if batch == command:
                 settle([proposal], outcome)

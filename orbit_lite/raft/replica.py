@@ -87,9 +87,13 @@ class Replica:
     # ------------------------------------------------------------ entries
 
     def take(self, ready: Ready) -> bool:
-        """Handle the reads, the snapshot to restore and the committed entries of a Ready, now or later.
+        """Handle the reads, the snapshot to restore, and the committed entries of a `Ready`.
 
-        Return whether the core may have more committed entries than the Ready could carry.
+        The restore runs in the background. Entries that cannot be applied now are applied later.
+
+        Returns:
+            True if the core may have more committed entries than fitted into this `Ready`. The caller should then ask
+            the core for the next `Ready`.
         """
         for state in ready.reads:
             asked: Any = state.token
@@ -109,9 +113,10 @@ class Replica:
         return len(ready.committed) >= _BURST
 
     def _apply(self, committed: Sequence[LogEntry]) -> None:
-        """Apply entries until the current time slice is used up.
+        """Apply committed entries, but only for a limited time, so that the event loop is not blocked for long.
 
-        Successive calls share one slice, because many calls may come in one turn of the event loop.
+        One time budget covers successive calls, because many calls may happen in a single iteration of the event loop.
+        When the budget is used up, nothing is applied until it is renewed after a short pause.
         """
         if self._time_left <= 0:
             return
@@ -136,10 +141,12 @@ class Replica:
         self.wake()
 
     def check_room(self) -> None:
-        """Raise ProposalDropped when too many entries in memory wait for a restore, or for a slow state machine.
+        """Raise ProposalDropped if too many entries in memory are waiting to be applied.
 
-        Entries that a state fetched from another member already covers do not count. They must be accepted, since that
-        state can be restored only once the log has them.
+        Entries pile up while a snapshot is being restored, or while a state machine is slow.
+
+        If the node has fetched a state machine's state from another member, the entries that this state includes do not
+        count. The node can finish restoring that state only once its log has those entries, so it must not refuse them.
         """
         if not self.is_behind and self._time_left > 0:
             return
@@ -167,7 +174,10 @@ class Replica:
     # ------------------------------------------------------------ reads
 
     def until(self, index: int) -> asyncio.Future[None]:
-        """Return a future that is done once the entry at index is applied, or a snapshot that covers it is restored."""
+        """Return a future that completes once the state machines include the log entry at `index`.
+
+        That happens when the entry is applied, or when a snapshot that covers the entry is restored.
+        """
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if index <= self.machines.index:
             done.set_result(None)
@@ -240,11 +250,11 @@ class Replica:
     # ------------------------------------------------------------ a leader's snapshot
 
     def replacing(self, meta: SnapshotMeta) -> None:
-        """Note that a leader's snapshot is about to replace the store's."""
+        """Record that the store is about to replace its snapshot with the leader's snapshot `meta`."""
         self._replacing = meta
 
     def kept(self) -> None:
-        """Note that the store kept its snapshot, because the leader's was damaged."""
+        """Undo `replacing`: the snapshot from the leader was damaged, so the store has kept its old snapshot."""
         self._replacing = None
 
     async def _restore(self, meta: SnapshotMeta) -> bool:

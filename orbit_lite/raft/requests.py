@@ -27,7 +27,11 @@ _BUILT_IN = frozenset(LiteKind)
 
 
 def check_types(data: object, client: object, seq: object, since: object) -> None:
-    """Raise TypeError or ParseError for a command that no log can store: the leader would fail while it writes it."""
+    """Raise TypeError if an argument of a proposal has the wrong type, or ParseError if a number is no uint64.
+
+    Without this check, the error would occur only when the leader writes the command to its log, and the leader would
+    fail.
+    """
     if not isinstance(data, (bytes, bytearray, memoryview)):
         raise TypeError(f"a command must be bytes, not {type(data).__name__}: encode it first")
     if not isinstance(client, str):
@@ -162,9 +166,10 @@ class Requests:
                 self._was_retried_unsure = is_unsure
 
     async def propose_once(self, kind: str, data: bytes, sessions: OwnSessions, deadline: float) -> bytes:
-        """Replicate a command that names no client, and return its result.
+        """Replicate a command whose caller has passed no `client` and `seq`, and return its result.
 
-        The command is numbered in one of this node's sessions, so that retries apply it only once.
+        The node supplies both from one of its own `sessions`. By them, the cluster recognises a retry of the command,
+        and so applies it only once.
         """
         while True:
             session = sessions.with_room()

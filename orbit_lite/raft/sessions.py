@@ -77,7 +77,8 @@ class Sessions:
             seq: the proposal's sequence number, at least 1.
             run: applies the command.
             index: the log index of the proposal's entry.
-            since: a log index before which the client had no entry, or 0 if the command names none.
+            since: a log index from before the client's first proposal, or 0 if the command has none. If the table does
+                not know the client, this tells whether the client is new, or may have been dropped from the table.
 
         Raises:
             SessionForgotten: it is unknown whether the proposal was applied before. It is not run.
@@ -122,10 +123,12 @@ class Sessions:
         return _Session()
 
     def dump(self, *, for_first_release: bool = False) -> bytes:
-        """Return the table as bytes. Equal tables give equal bytes.
+        """Return the table of sessions as bytes. Equal tables give equal bytes.
 
         Args:
-            for_first_release: use the format of release f0ac31c, unless the table has log indices.
+            for_first_release: use the format that this library's first release (f0ac31c) can read. That format has no
+                room for the log index of each session's last entry. So this flag is ignored once the table records
+                those indices.
         """
         is_old = for_first_release and not self.has_indices
         count = len(self._sessions)
@@ -169,7 +172,9 @@ class Sessions:
 
 
 class FirstSeen:
-    """Remembers the commit index at which this node first saw each client: the default `since` of its commands.
+    """Remembers, for each client, what the commit index was when this node first saw a proposal of that client.
+
+    `RaftConsensus.propose` uses that index as the default for its argument `since`.
 
     Args:
         limit: the most clients to remember.
@@ -193,11 +198,13 @@ class FirstSeen:
 
 
 class OwnSession:
-    """A client session that the node itself uses, to number the proposals whose callers name no client.
+    """A client name with a counter, which the node uses for proposals whose callers pass no `client` and `seq`.
 
-    The session keeps its name across restarts, so that restarts do not fill the table of sessions. An earlier process
-    may have used sequence numbers that this node has not applied yet. To avoid those numbers, the session skips a huge
-    random range after the last number that it knows.
+    The name stays the same across restarts. Otherwise each restart would add an entry to the cluster's table of
+    sessions.
+
+    So a restarted node must not reuse its earlier sequence numbers. It may not know the latest of them, because it may
+    not have applied those log entries yet. It therefore skips a huge random range after the last number that it knows.
     """
 
     def __init__(self, name: str, gap: int) -> None:
@@ -217,8 +224,11 @@ class OwnSession:
     def begin(self, table: Sessions, commit: int) -> tuple[int, int]:
         """Return the arguments `seq` and `since` for a new proposal. Call `end` when it will not be retried any more.
 
-        `since` is the commit index from when the oldest pending proposal began. With a later index, the new proposal
-        could recreate a forgotten session, in which a retry of the oldest proposal would be applied a second time.
+        `since` is the commit index from when the session's oldest pending proposal began, and not the current index.
+
+        The reason is that the cluster may have forgotten this session. A later `since` would make it look like a new
+        session, and the cluster would create it again, empty. A retry of the oldest pending proposal would then be
+        applied a second time.
 
         Args:
             commit: the node's commit index.
@@ -238,10 +248,13 @@ class OwnSession:
 
 
 class OwnSessions:
-    """A node's pool of sessions for proposals that name no client. It grows with the concurrent proposals.
+    """A node's pool of `OwnSession` objects, which number the proposals whose callers pass no `client` and `seq`.
+
+    One session can have only a limited number of pending proposals. The pool adds a session when all are full.
 
     Args:
-        gap: a random number of 40 bits. Each session skips that many sequence numbers after those of earlier processes.
+        gap: a random number of 40 bits. Each session skips this many sequence numbers when it starts, to avoid the
+            numbers that the node has used before its restart.
     """
 
     def __init__(self, node: str, gap: int) -> None:

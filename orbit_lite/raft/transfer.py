@@ -148,10 +148,11 @@ class StateSource:
 
 
 class StateFetcher:
-    """Fetches the states that this node's large state machines lack from other members.
+    """Copies the state of a `LargeStateMachine` from another member, when this node's own copy is missing or too old.
 
     Args:
-        source: this node's sender of states, which must know of each restore and keeps the progress meters.
+        source: the object that sends this node's states to other members. It is told while a state is being replaced,
+            so that it does not send an incomplete state. It also holds the progress meters of all transfers.
     """
 
     def __init__(self, core: RaftCore, transport: RaftTransport, source: StateSource | None = None) -> None:
@@ -254,9 +255,10 @@ class StateFetcher:
 
 
 class _MachineFailed(Exception):
-    """Wraps a failure of this node's state machine during a restore.
+    """Wraps the InternalError of one of this node's state machines that has failed during a restore.
 
-    A sending member's failure may arrive as the same InternalError, but must not stop this node.
+    Such a failure must stop this node. The member that sends the state may fail, too, and report an InternalError,
+    which must not stop this node. This wrapper tells the two cases apart.
     """
 
     def __init__(self, failure: InternalError) -> None:
@@ -276,7 +278,7 @@ class _Arrival:
     """
 
     def __init__(self, messages: AsyncIterator[StatePiece], last: int, meter: Meter) -> None:
-        """Wrap the member's messages. Nothing is read before `begin`."""
+        """Wrap the stream of messages in which another member sends a state. Nothing is read before `begin`."""
         self.index = 0
         self.error: Exception | None = None
         self._messages = messages

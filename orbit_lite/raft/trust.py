@@ -107,18 +107,20 @@ class Introduction:
 
 
 def store_name(store_id: str, life: str) -> str:
-    """Return the name by which peers remember a store: `ID/NUMBER-RANDOM`, or only the id if `life` is empty.
+    """Return the name by which peers remember a log store: `store_id/life`, or only `store_id` if `life` is empty.
 
     Args:
-        life: the store's incarnation, which is new at each start.
+        life: the store's incarnation, a text of the form `NUMBER-RANDOM` that is new each time the store is opened.
     """
     return f"{store_id}/{life}" if life else store_id
 
 
 def without_future(store: str) -> str:
-    """Return the name to remember for a store that turned out to be an older copy, so that it is always refused.
+    """Return the store name to remember for a member that was found to run on an outdated copy of its log store.
 
-    The name has an incarnation that is later than any real one.
+    A store's name includes its incarnation, a number that grows at each start, and peers refuse a lower number than
+    they remember. The returned name has a higher number than any real start can reach. So that store is refused for
+    good.
     """
     return store_name(_parts(store)[0], f"{_NO_INCARNATION}-")
 
@@ -144,28 +146,39 @@ def is_news(remembered: str | None, store: str) -> bool:
 
 
 def is_copy(store: str, other: str) -> bool:
-    """Return whether two names belong to copies of one store: the id is equal, but the incarnation differs."""
+    """Return whether two store names have the same store id, but different incarnations.
+
+    A store gets a new incarnation each time it is opened. So the names come from different starts, or copies, of one
+    store.
+    """
     return store != other and _parts(store)[0] == _parts(other)[0]
 
 
 def has_forgotten(confirmed: tuple[int, int], position: tuple[int, int]) -> bool:
-    """Return whether a node's store lacks entries that the node confirmed to its leader.
+    """Return whether a node has lost log entries that it had acknowledged to its leader.
 
-    Within the leader's term, only that leader changes the node's log, and it keeps the confirmed entries. In a later
-    term, another leader may have truncated the log.
+    That is so if the node is now in an earlier term, or if it is in the same term with a shorter log. Within one term,
+    only the leader changes the node's log, and it never removes acknowledged entries.
+
+    If the node is in a later term, the result is False, because a new leader may have truncated its log legitimately.
 
     Args:
-        confirmed: the leader's term, and the index up to which the node confirmed the leader's log.
-        position: the node's term, and the last durable index of its log.
+        confirmed: the leader's term, and the index up to which the node has acknowledged the leader's log.
+        position: the node's current term, and the last durable index of its log.
     """
     return position < confirmed
 
 
 def check_store(node_id: NodeId, store: str, remembered: str | None, who: str | None) -> None:
-    """Raise WipedNode unless `store` is the remembered store, in the same incarnation or a later one.
+    """Raise WipedNode if a node has lost its log store, or runs on an outdated copy of it.
 
     Args:
-        who: the side of a request that has this store, "sender" or "receiver", for the error's metadata; or None.
+        store: the name of the store that the node has now. It consists of the store's id and its incarnation, which
+            grows at each start.
+        remembered: the name that was last seen for the node, or None. `store` must have the same id, and the same or a
+            later incarnation.
+        who: "sender" or "receiver": which side of a request the node is, for the error's metadata. None adds no
+            metadata.
     """
     if remembered is None or remembered == store:
         return

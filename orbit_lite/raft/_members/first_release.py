@@ -26,7 +26,10 @@ _PAUSE = 1.0
 
 @runtime_checkable
 class _InheritedStore(Protocol):
-    """A store that the first release may have written."""
+    """A log store that knows whether its cluster may still have members that run this library's first release.
+
+    While it may, the node must use only that release's formats.
+    """
 
     @property
     def _is_of_first_release(self) -> bool: ...

@@ -158,9 +158,10 @@ class Peers:
         return False
 
     def _is_removal_confirmed(self, transport: AskingTransport) -> bool:
-        """Return whether a majority of the remaining voters has the removal with which this node's log ends.
+        """Return whether a majority of the remaining voters reports having the log entry that removes this node.
 
-        The commit index is not stored at once, so a restarted node may not know that its removal was committed.
+        If so, the removal is committed. This node may not know that from its own store, because the commit index is
+        saved with a delay, and a restart can lose it.
         """
         configuration, index = self.core.configuration, self.core.log.configuration_index
         confirming = {
@@ -261,13 +262,18 @@ class Peers:
     # ------------------------------------------------------------ stores
 
     async def meet(self, node_id: NodeId, store: str) -> None:
-        """Verify and remember the log store of a member that calls for the first time, or first after its restart.
+        """Verify and remember which log store a calling member has, at its first call and after each restart.
 
-        The member is asked at its own address, so no other node can take its name. If its address is unknown, it is
-        trusted. If only the incarnation of a known store is new, this call does not wait for the check, which must not
-        delay an election.
+        To verify the store, this node calls the member back at the member's known address. So another node cannot pose
+        as that member. If no address is known, the caller is trusted.
 
-        Raises ClusterMismatch, WipedNode, and a NetworkError when the member cannot be asked.
+        This method waits for the verification only if no store is remembered for the member yet. After a mere restart,
+        the verification runs in the background, so that it does not delay an election.
+
+        Raises:
+            ClusterMismatch: the node at that address is not this member of this cluster.
+            WipedNode: the member has lost its store.
+            NetworkError: the member cannot be reached.
         """
         if not self.core.is_member(node_id):
             return
@@ -295,9 +301,10 @@ class Peers:
         return None
 
     async def remember(self, node_id: NodeId, store: str) -> None:
-        """Save the id of a member's log store. If two different ids arrive at once, the first is kept.
+        """Save which log store a member has. If two different stores are reported at once, the first is kept.
 
-        Waits for the disk if the member's store was unknown or is an older copy, but not if the member only restarted.
+        This waits for the write in two cases: no store was saved for the member yet, or the member has turned out to
+        run on an outdated copy of its store. If the member has only restarted, the write goes on in the background.
         """
 
         def remember() -> None:
@@ -311,7 +318,10 @@ class Peers:
             await asyncio.shield(writing)
 
     async def forget_strangers(self, *configurations: Configuration) -> None:
-        """Forget the stores of nodes that are in none of the configurations: such nodes may rejoin with new stores."""
+        """Forget the log stores of former members, which are the nodes that are in none of the configurations.
+
+        Such a node can then join again with a new store, which would otherwise be refused as a loss of data.
+        """
         members = {member.node_id for known in configurations for member in known.members}
 
         def forget() -> None:

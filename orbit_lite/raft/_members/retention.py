@@ -73,18 +73,29 @@ class KeepingStore(Protocol):
     def write_snapshot(self, meta: SnapshotMeta, *, first_index: int) -> None: ...
 
     def _write_snapshot_keeping(self, meta: SnapshotMeta, *, first_index: int) -> None:
-        """Do the same as `write_snapshot`, but keep the entries before first_index."""
+        """Replace the snapshot as `LogStore.write_snapshot` does, but leave the entries before `first_index` on disk.
+
+        `load` no longer returns those entries. `_read_kept` can still read them, for members that lag behind.
+        """
         ...
 
     def _read_kept(self, first: int, last: int, max_bytes: int) -> Sequence[LogEntry]:
-        """Read the entries from `first` to `last` while they fit into `max_bytes`, but at least the first two.
+        """Read log entries from disk, from index `first` up to index `last`. Any thread may call this.
 
-        Any thread may call this. Raises LookupError if the entries were dropped, and StoreCorrupt.
+        The result ends early if it would exceed `max_bytes`. The first two entries are always included, whatever their
+        size.
+
+        Raises:
+            LookupError: the entries have been deleted.
+            StoreCorrupt: the entries are damaged.
         """
         ...
 
     def _drop_kept(self, before: int) -> None:
-        """Delete some of the oldest entries before an index. A call deletes few, so other writes wait briefly."""
+        """Delete a small batch of the oldest entries on disk, but only entries whose index is below `before`.
+
+        The batch is small so that other writes are not blocked for long. Call this repeatedly to delete more.
+        """
         ...
 
     def _space(self) -> LogSpace:
@@ -197,7 +208,11 @@ class Retention:
         return self.store._first_index < self.core.log.base_index
 
     def _follow_members(self) -> None:
-        """Update the members for which this node keeps entries. A node without a vote will not lead, and keeps none."""
+        """Update the set of members for which this node keeps old log entries on disk, from the current configuration.
+
+        Only a leader sends entries to other members, and only a voter can become the leader. So on a node that is not a
+        voter, the set is empty.
+        """
         core = self.core
         members = core.configuration.members if core.is_voter else ()
         others = [member.node_id for member in members if member.node_id != core.node_id]
@@ -290,7 +305,11 @@ class Retention:
         return space.used > limit_of(space, self.state_bytes())
 
     def _give_up_members(self) -> None:
-        """Stop keeping log entries for members whose next entry was deleted: they need a copy of the state anyway."""
+        """Stop keeping old log entries for each member that needs an entry which has already been deleted.
+
+        Such a member cannot catch up from the log any more. It needs a full copy of the state, so later entries do not
+        help it.
+        """
         for node_id, member in self._members.items():
             if member.has is not None and member.has < self.store._first_index:
                 if member.has and (self._keeps_for_all or member.is_catching_up):

@@ -24,9 +24,12 @@ _MOST = 1000
 
 
 class Vouching:
-    """Tracks the nodes that other members list as members, and limits how often this node asks for those lists.
+    """Tracks the nodes for which other members *vouch*, by listing them as members of the cluster.
 
-    When `begin` returns True, ask the known nodes. Then call `end`, whatever the result.
+    This node's own configuration may be out of date, so it asks the nodes that it knows for their lists of members.
+    This class does no I/O, but limits how often the node asks.
+
+    Call `begin` first. If it returns True, ask the known nodes, and then call `end`, even if none has answered.
     """
 
     __slots__ = ("_cluster_id", "_is_asking", "_next", "_stores", "has_asked")
@@ -50,7 +53,10 @@ class Vouching:
         return True
 
     def store_of(self, node_id: NodeId) -> str:
-        """Return the name of the node's store as a vouching member reported it, or ""."""
+        """Return the name of a node's log store, as another member has reported it in its list of members.
+
+        Return "" if no member has reported the node's store.
+        """
         return self._stores.get(node_id, "")
 
     def begin(self, now: float) -> bool:
@@ -64,10 +70,13 @@ class Vouching:
         return True
 
     def end(self, answers: Iterable[Introduction], known: Mapping[NodeId, str], founding: str, now: float) -> None:
-        """Finish a round of questions, and trust the members that the valid answers list.
+        """Finish asking the known nodes for their lists of members, and trust the members that they list from now on.
+
+        An answer is ignored if it is malformed, if it comes from another cluster, or if its sender has lost its log
+        store.
 
         Args:
-            known: the remembered store of each member.
+            known: the name of the log store that this node remembers for each member.
             founding: the `founding_id` of this node's cluster.
         """
         self._is_asking = False
@@ -94,10 +103,13 @@ class Vouching:
             self._stores.pop(member, None)
 
     def refusal(self, node_id: NodeId, receiver: NodeId, *, knows_leader: bool = False) -> ClusterMismatch:
-        """Return the error for a node that nobody vouches for.
+        """Return the error with which to refuse a calling node that no known member lists as a member.
 
         Args:
-            knows_leader: the receiver leads or follows a leader, so it needs no help to learn who the members are.
+            node_id: the calling node.
+            receiver: this node.
+            knows_leader: whether this node is the leader or follows a leader. Its list of members is then up to date,
+                so the message does not advise restarting this node with `--join`.
         """
         reason = f"{quote(str(node_id))} is no member of the cluster that {receiver} knows"
         if not self.has_asked:

@@ -18,9 +18,10 @@ __all__ = ["note_commit", "why_behind"]
 
 
 def note_commit(raft: RaftState, leadership: Leadership) -> None:
-    """Record the current commit index, and drop the records that are older than an election timeout.
+    """Add the current commit index to the leader's history of commit indices, which covers one election timeout.
 
-    Call this with each heartbeat while there are learners.
+    The leader uses that history to decide whether a learner has caught up. Call this with each heartbeat while there
+    are learners.
     """
     commits = leadership.recent_commits
     commits.append((raft.now, raft.commit))

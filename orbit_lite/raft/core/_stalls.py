@@ -19,9 +19,10 @@ _LONG_PATIENCE = 5
 
 
 def note_movement(raft: RaftState, leadership: Leadership) -> None:
-    """Reset the stall timer of each follower that is up to date, or is still receiving bytes.
+    """Record which followers are making progress, so that they do not count as stalled. Call this with each heartbeat.
 
-    Call this with each heartbeat.
+    A stalled follower answers heartbeats, but accepts no entries. A follower is making progress if it has all entries
+    that are ready to be sent, or if the transport reports that it is still receiving bytes.
     """
     for progress in leadership.progress.values():
         if progress.match_index >= leadership.released:
@@ -39,10 +40,13 @@ def stall_seconds(raft: RaftState, leadership: Leadership, progress: Progress) -
 
 
 def find_successor(raft: RaftState, leadership: Leadership) -> Progress | None:
-    """Return the voter that should take over from a leader whose heartbeats reach a majority, but whose entries do not.
+    """Return the voter that should take over if this leader's heartbeats reach a majority, but its entries do not.
 
-    The successor is a stalled voter, because a voter that gets the entries may be behind the same broken link as the
-    leader. Return None if entries reach a majority, or no voter is stalled.
+    That happens when a broken network link passes small messages but drops large ones. The successor is one of the
+    *stalled* voters, which answer heartbeats but get no entries. A voter that does get the entries is not chosen,
+    because it may be on the leader's side of that link, and would then have the same problem.
+
+    Return None if entries reach a majority, or if no voter is stalled.
     """
     voters, own_vote = leadership.voters, leadership.counts_itself
     reached = own_vote + sum(raft.now < _overdue_at(raft, leadership, progress) for progress in voters)

@@ -52,7 +52,10 @@ def encode_configuration(configuration: Configuration) -> bytes:
 
 
 def decode_configuration(data: bytes) -> Configuration:
-    """Parse what `encode_configuration` returned. Raises ParseError for anything else, even with the same meaning."""
+    """Parse the bytes that `encode_configuration` has returned.
+
+    Raises ParseError for any other bytes. That includes equivalent JSON that differs only in whitespace or key order.
+    """
     try:
         document: Any = parse_json(data)
         members = tuple(
@@ -90,8 +93,9 @@ def configuration_of(entry: LogEntry) -> Configuration | None:
 def founding_id(cluster_id: str, founders: Collection[NodeId], store_id: str) -> str:
     """Return the id that distinguishes a new cluster from other clusters, even from those with the same name.
 
-    Founders that agree on the same list get the same id. A node that founds a cluster alone uses the random id of its
-    store, so two clusters stay apart even if their first nodes have the same name.
+    With several founders, the id is a hash of the cluster's name and the founders' ids, so each founder computes the
+    same id. With a single founder, it is the random id of that node's store. Two such clusters then get different ids
+    even if their founders have the same name.
     """
     if len(founders) == 1:
         return store_id
@@ -109,9 +113,9 @@ def bootstrap_state(configuration: Configuration) -> Stored:
 
 
 def changed(configuration: Configuration, node_id: NodeId, member: Member | None) -> Configuration:
-    """Return the configuration with `member` as the node's entry, or without the node if member is None.
+    """Return a copy of the configuration in which `member` describes the node `node_id`. None removes the node.
 
-    Raises ChangeRefused when the change is empty or concerns two nodes, or when no voter would be left.
+    Raises ChangeRefused if nothing would change, if `member` has another node id, or if no voter would be left.
     """
     present = configuration.member(node_id)
     if member is not None and member.node_id != node_id:

@@ -67,9 +67,10 @@ class Duties:
         self.answers.append((max(write, self._ballot_write), answer))
 
     def withdraw(self, term: int) -> None:
-        """Turn the queued acknowledgements of entries and snapshot chunks into refusals, because a new term has begun.
+        """Turn the acknowledgements that still wait for a write to disk into refusals, because a new term has begun.
 
-        The new leader may overwrite those entries before they are durable. Acknowledgements of durable data stay.
+        They would tell the old leader that its entries or snapshot chunks are stored. But the new leader may overwrite
+        that data before it reaches the disk. Acknowledgements of data that is already durable are not changed.
         """
         for at, (write, answer) in enumerate(self.answers):
             response = answer.response

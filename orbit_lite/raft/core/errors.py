@@ -88,7 +88,11 @@ class MachineMissing(ClusterError):
 
 
 class SessionForgotten(ClusterError):
-    """Too many proposals of this client or of others have come since: this one was applied before, or never will be."""
+    """The cluster no longer remembers whether this proposal was applied, so it does not apply the proposal now.
+
+    The cluster remembers a limited number of clients, and of results for each client. Newer proposals have pushed out
+    this information. The proposal was either applied before, or never will be.
+    """
 
     code = Status.OUT_OF_RANGE
     orb_code = "ORB-3011"

@@ -70,11 +70,15 @@ def pre_vote(raft: RaftState, request: PreVoteRequest, token: object) -> None:
 
 
 def _may_vote_for(raft: RaftState, request: VoteRequest | PreVoteRequest) -> bool:
-    """Return whether this node may vote, and the candidate's log is at least as up to date as ours (§5.4.1).
+    """Return whether this node may vote, and the candidate's log is at least as up to date as this node's (§5.4.1).
 
-    Our configuration need not name the candidate, since it may be newer or older than the candidate's (thesis 4.2.2).
-    A node without a configuration does not vote: it is new, or has lost its store and its votes. A learner votes only
-    for a candidate with a newer log, since a candidate asks it only if the candidate's log has the learner's promotion.
+    The candidate need not be in this node's configuration, which may be newer or older than the candidate's (thesis
+    4.2.2).
+
+    A node without any configuration never votes. It is new, or it has lost its store and with it its earlier votes.
+
+    A learner votes only if the candidate's log is strictly newer than its own. Candidates ask only voters. So a
+    candidate that asks a learner must have the entry that promotes the learner, which the learner does not have yet.
     """
     if not raft.configuration.voters:
         return False
@@ -86,9 +90,10 @@ def _may_vote_for(raft: RaftState, request: VoteRequest | PreVoteRequest) -> boo
 
 
 def _is_sticky(raft: RaftState) -> bool:
-    """Return whether to ignore a candidate, because this node still hears a leader (thesis 4.2.3).
+    """Return whether to ignore a candidate, because this node has heard from a leader recently (thesis 4.2.3).
 
-    This applies only with `check_quorum`. Without it, a leader that can send but not receive would never be replaced.
+    This is always False unless `check_quorum` is on. That setting makes a leader step down when it gets no answers.
+    Without it, a leader that can send but not receive would keep its followers from ever electing another leader.
     """
     return raft.config.check_quorum and _hears_leader(raft)
 
@@ -138,7 +143,11 @@ def append_entries(raft: RaftState, request: AppendEntriesRequest, token: object
 
 
 def _is_sane(raft: RaftState, request: AppendEntriesRequest) -> bool:
-    """Return whether an AppendEntries is well formed: no gaps, no falling terms, no other cluster's configuration."""
+    """Return whether an AppendEntries is well formed.
+
+    Its entries must have consecutive indices. Their terms must never decrease, or exceed the request's term. Any
+    configuration among them must be valid, and must belong to this node's cluster.
+    """
     index, term = request.prev_log_index, request.prev_log_term
     for entry in request.entries:
         index += 1
@@ -193,10 +202,14 @@ def _report_contradiction(raft: RaftState, request: AppendEntriesRequest, index:
 
 
 def _hint(raft: RaftState, request: AppendEntriesRequest) -> int:
-    """Return the largest index up to prev_log_index at which this log may agree with the leader's (§5.3).
+    """Return the largest index, at most `prev_log_index`, at which this log may still agree with the leader's (§5.3).
 
-    With this hint in a refusal, the leader needs only one request for each conflicting term. A hint of prev_log_index
-    itself means that our entry there has an older term. The leader then skips all its entries of prev_log_term.
+    A follower sends this hint when it refuses an AppendEntries. The leader can then step back by a whole term with each
+    request, instead of by one entry.
+
+    The hint may equal `prev_log_index`, although the logs differ there. That tells the leader that this node's entry at
+    that index has an older term than `prev_log_term`. The leader then steps back past all its entries of
+    `prev_log_term`.
     """
     if raft.duties.install is not None:
         return min(raft.commit, request.prev_log_index)
@@ -283,7 +296,10 @@ def snapshot_written(raft: RaftState, meta: SnapshotMeta, *, is_intact: bool) ->
 
 
 def timeout_now(raft: RaftState, request: TimeoutNowRequest, token: object) -> None:
-    """Answer a TimeoutNow (thesis 3.10): campaign at once, without a pre-vote, which the others would refuse."""
+    """Answer a TimeoutNow, with which the leader hands over to this node, and start an election at once (thesis 3.10).
+
+    The pre-vote is skipped. The other voters still hear from the leader, so they would refuse it.
+    """
     raft.heed_term(request.term, request.leader_id)
     raft.answer(token, TimeoutNowResponse(raft.term, raft.node_id))
     is_leaders = request.term == raft.term and raft.role is not Role.LEADER and raft.leader in {None, request.leader_id}

@@ -74,10 +74,14 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members of a cluster. Each change adds, removes, promotes, demotes or moves one node (thesis 4.1).
+    """The members of a cluster.
+
+    A membership change affects one node at a time (thesis 4.1). It adds, removes, promotes or demotes the node, or
+    changes its address.
 
     Attributes:
-        founding: the cluster's `founding_id`, which never changes. Empty in clusters that older versions founded.
+        founding: an id that distinguishes this cluster from others of the same name; see `founding_id`. It never
+            changes. It is empty in clusters that were founded by releases without such ids.
     """
 
     cluster_id: str
@@ -310,10 +314,13 @@ class ReadState:
 
 @dataclass(slots=True, unsafe_hash=True)
 class Ready:
-    """One batch of work that the Raft core gives its driver, to do in the order of the fields (Raft, figure 2).
+    """One batch of work that the Raft core hands to its driver: data to store, messages to send, and entries to apply.
 
-    `restore`, `committed` and `reads` need not wait for the write to the store, since committed entries are durable
-    already. A driver may handle them while it writes, as long as it keeps the order of the Readys.
+    The driver handles the fields in the order in which they are declared (Raft, figure 2).
+
+    As an exception, it may handle `restore`, `committed` and `reads` while the write to the store is still under way.
+    They concern only committed entries, which are durable already. But it must handle them in the order in which the
+    core has returned the batches.
     """
 
     at_once: tuple[Outgoing, ...] = ()  # send before anything below is durable (thesis 10.2.1)

@@ -241,12 +241,13 @@ class RaftCore(RaftState):
             leader.responded(self, sent, response)
 
     def unreachable(self, sent: Outgoing, now: float, *, unimplemented: bool = False) -> None:
-        """Note that a request failed, or that its answer is overdue.
+        """Tell the core that a request has failed, or that its answer is overdue.
 
-        A candidate asks again after an election timeout. A peer that lacks the pre-vote RPC grants no pre-vote.
+        A candidate just sends new requests after an election timeout.
 
         Args:
-            unimplemented: the peer does not know this RPC. The core treats that like any other failure.
+            unimplemented: True if the peer does not know this RPC. This makes no difference to the core. In particular,
+                a peer that lacks the pre-vote RPC does not count as having granted a pre-vote.
         """
         self._set_clock(now)
         if sent.request.term == self.term:

@@ -27,14 +27,15 @@ def reached_by_majority(numbers: list[int]) -> int:
 
 
 def why_needed(leaving: NodeId, voters: Collection[NodeId], missing: Mapping[NodeId, str], *, is_removed: bool) -> str:
-    """Return why the cluster would have no majority without a voter; empty if it would have one.
+    """Return a message that explains why the cluster would lose its majority without the voter `leaving`.
 
-    The leader and the operators' commands share this check.
+    Return "" if a majority would remain. Both the leader and the command-line tools use this check.
 
     Args:
         voters: the present voters, including `leaving`.
-        missing: the voters that do not count, each with the reason, such as "does not answer".
-        is_removed: True if `leaving` ceases to be a voter, False if it only stops.
+        missing: the voters that are unavailable, each with the reason, such as "does not answer".
+        is_removed: True if `leaving` will no longer be a voter. False if it only shuts down, and so still counts
+            toward the number of voters of which a majority is needed.
     """
     others = set(voters) - {leaving}
     if is_majority(others if is_removed else voters, others - missing.keys()):

@@ -19,7 +19,10 @@ _LARGEST = (4 * MIB - 64 * KIB) * 3 // 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaftConfig(Config):
-    """Timings and limits. The defaults suit a Python event loop; `orbit_rs()` returns the timings of Orbit-RS."""
+    """The timings and limits of a Raft node.
+
+    The defaults allow for the pauses of a busy Python event loop. `orbit_rs()` returns the shorter timings of Orbit-RS.
+    """
 
     election_timeout_min: float = seconds(1.0, 0.001, 3600.0, also=("ORBIT_ELECTION_TIMEOUT_MIN",))
     """Shortest time without a message from the leader after which a node campaigns. All timings must be the same on all

@@ -66,7 +66,11 @@ class PendingRead:
 
 
 class ReadQueue:
-    """Reads in order of arrival, which is also the order of their rounds and indices."""
+    """The linearizable reads that wait on the leader, in the order of their arrival.
+
+    Each read waits for a round of heartbeats to be answered, and for a log index to be committed. A later read never
+    waits for an earlier round or index. So reads become ready in the order of the queue.
+    """
 
     __slots__ = ("_reads",)
 

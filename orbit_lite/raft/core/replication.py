@@ -75,7 +75,10 @@ def replicate(raft: RaftState, progress: Progress, released: int) -> None:
 
 
 def _send_kept(raft: RaftState, progress: Progress, kept: KeptEntries) -> bool:
-    """Send the follower's next entries, which are no longer in memory. Return False if that has to wait."""
+    """Send a follower its next entries from disk, because the log in memory no longer has them.
+
+    Return False, and send nothing, if the entries have not been read yet or too many requests are in flight.
+    """
     first = progress.next_index
     batch = kept.batch(progress.node_id, first)
     if batch is None or progress.inflight_appends >= _MAX_KEPT_APPENDS:

@@ -16,9 +16,10 @@ class FollowerStatus:
     """What the leader knows about one other node.
 
     Attributes:
-        silence: seconds since its last answer.
-        snapshot_offset: bytes of the snapshot that it has, in state SNAPSHOT.
-        stall: seconds for which it has answered heartbeats but taken no entries. 0 until that is overdue.
+        silence: the seconds since the node's last answer.
+        snapshot_offset: how many bytes of the snapshot the node has received, while `state` is SNAPSHOT.
+        stall: the seconds for which the node has answered heartbeats, but accepted none of the entries that it lacks.
+            It stays 0 until this has lasted long enough to count as a stall, which is at least an election timeout.
     """
 
     node_id: NodeId
