@@ -177,7 +177,8 @@ class RebalancingService(ClosingService, lite.RebalancingBase):
 
     Args:
         rebalance: the node's `Rebalancer.rebalance`.
-        allow_remote: let callers on other machines move actors that are not movable, and so lose their state.
+        allow_remote: let callers on other machines also move actor types that are not `movable` (see `@actor`). Such
+            actors may lose the state that they keep in memory.
     """
 
     def __init__(

@@ -189,10 +189,12 @@ def plan_backup(
 ) -> tuple[BackupReport, list[LogEntry]]:
     """Decide what a backup will contain, and return its description and its log entries.
 
-    The other arguments and the errors are those of `export_snapshot`.
+    `store`, `through`, `machines` and the errors are as for `export_snapshot`.
 
     Args:
-        now_ms: The backup's time, for a running node. With 0, the time of the last entry is used.
+        states: The result of `states_for_backup`.
+        now_ms: The Unix time in milliseconds to record in the backup of a running node. With 0, the time of the last
+            log entry is recorded.
     """
     stored = store.load()
     for name, needed in needed_states(store, stored.snapshot).items():
@@ -248,7 +250,11 @@ def states_for_backup(store: LogStore, snapshot: SnapshotMeta | None, machines: 
 
 
 def needed_states(store: LogStore, snapshot: SnapshotMeta | None) -> Mapping[str, int]:
-    """Return the large state machines that the log alone cannot rebuild, each with the index it must have reached."""
+    """Return the state machines whose own files a backup must copy, because the log no longer has all their entries.
+
+    The result maps the name of each such `LargeStateMachine` to a log index. The copy must reflect at least the entries
+    up to that index.
+    """
     return {} if snapshot is None else large_machines_in(parts_of(store, snapshot), snapshot.size)
 
 
@@ -357,7 +363,7 @@ def entry_parts(entries: Iterable[LogEntry]) -> Iterator[bytes]:
 
 
 def state_parts(states: States) -> Iterator[bytes]:
-    """Yield the states of the large state machines, encoded for a backup file."""
+    """Yield the section of a backup file that has the state of each `LargeStateMachine`, piece by piece."""
     for _, pieces in states.values():
         try:
             yield from _framed(pieces)

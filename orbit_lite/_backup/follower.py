@@ -286,9 +286,10 @@ class Follower:
                 self.tell("up to date", False)
 
     async def _note_members(self, url: str, response: lite.ReadLogResponse) -> None:
-        """Update the URLs of the members to poll, from a member's response.
+        """Update the list of URLs to poll, from the members that the node at `url` lists in its response.
 
-        If a member has sent entries at some URL, that URL is preferred over the address that the cluster lists for it.
+        If a member is already answering this backup at some URL, that URL is kept, even if the response lists another
+        address for the member.
         """
         self._urls = {node: known for node, known in self._urls.items() if self._oldest[known] < math.inf}
         self._urls[response.node_id] = url

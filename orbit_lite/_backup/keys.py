@@ -175,11 +175,14 @@ class KeySources:
     warn: Callable[[str], None]
 
     def find(self, backup: Backup, newer: Backup | None = None) -> tuple[Keys | None, list[SecurityRecord]]:
-        """Find the cluster's keys for restoring a backup.
+        """Find the keys of the cluster's CA, for restoring `backup`.
 
-        Return the keys or None, and the records of the cluster's certificates in `named`, the source that the operator
-        has given. The keys come from the first of these that has any: `named`, the `newer` backup, the backup itself,
-        or the file beside the folder of a continuous backup.
+        These places are tried in order: the source that the operator has given in `named`, the `newer` backup, `backup`
+        itself, and the key file beside the folder of a continuous backup.
+
+        Returns:
+            The first keys that are found, or None; and a list with what `named` knows of the cluster's CAs and
+                certificates. The list is empty unless `named` is a backup or a data directory.
         """
         sources: list[Callable[[], Keys | None]] = []
         later: list[SecurityRecord] = []

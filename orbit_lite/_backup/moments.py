@@ -52,10 +52,13 @@ class Moment:
 
 @contextmanager
 def open_moment(path: Path, until: Until | None, progress: Progress) -> Iterator[Moment]:
-    """Open the folder of a continuous backup as of the time `until`. Without `until`, open a backup file.
+    """Open a backup, and yield the `Moment` that shows the cluster as of one time.
 
-    Raises as `read_backup` does. For a moment that the archive does not keep, it raises StoreCorrupt if damage may be
-    the reason, and else ConfigurationError.
+    With `until`, `path` is the folder of a continuous backup, and `until` is the time. Without it, `path` is a backup
+    file.
+
+    Raises the same errors as `read_backup`. If a continuous backup cannot be restored to that time, it raises
+    StoreCorrupt when damage may be the reason, and ConfigurationError otherwise.
     """
     if until is None:
         with Backup(path, progress) as backup:

@@ -60,9 +60,10 @@ class Passage:
         self._held = b""  # the latest bytes, which are the hash if no more follow
 
     def add(self, piece: bytes) -> bytes:
-        """Write the next piece, except for the last bytes, which may be the hash. Return the bytes that were written.
+        """Take the next piece of the backup, write it, and return the bytes that were written. Raises OSError.
 
-        Raises OSError.
+        A backup ends with its hash, and any piece may be the last. So as many bytes as a hash has are always held back,
+        and are written with the next piece.
         """
         data = self._held + piece
         self._held = data[-DIGEST_BYTES:]

@@ -45,13 +45,13 @@ from orbit_lite.storage.recovery import recover_store
 
 @dataclass(frozen=True, slots=True)
 class Beginning:
-    """The plan for how a restored or recovered cluster begins.
+    """The settings with which a new cluster starts after a restore from a backup, or after a recovery from one node.
 
     Attributes:
-        commands: The new cluster's first entries.
+        commands: The new cluster's first log entries.
         has_authority: Whether the old cluster had its own CA.
-        has_keys: Whether the new cluster begins with the key of a CA.
-        has_other_keys: Whether that key belongs to a CA that the log does not know.
+        has_keys: Whether the new cluster begins with the private key of a CA.
+        has_other_keys: Whether that key belongs to a CA that the restored log does not mention.
         is_paused: Whether scheduled calls and runs are paused at the start.
         revoked: The names of the clients and operators that have a revoked certificate.
     """
@@ -301,15 +301,19 @@ def _plan(
 
 
 def check_keys(past: Past, keys: Keys) -> None:
-    """Raise ConfigurationError if a restore would refuse these keys, because the cluster no longer trusts them."""
+    """Raise ConfigurationError if the backed-up cluster does not trust the CA of these keys.
+
+    A restore would refuse such keys.
+    """
     if past.certificates.newest:
         with_keys(_with_authorities(Origin(cluster_id="", founding=""), [past.certificates]), keys)
 
 
 def _with_authorities(origin: Origin, records: Sequence[SecurityRecord]) -> Origin:
-    """Return `origin` with the trusted CAs from the most recent of these records of a cluster's certificates.
+    """Return a copy of `origin` whose trusted CAs are taken from the newest of `records`.
 
-    The most recent record is the record that has seen the most rotations of the CA.
+    Each record has the cluster's CAs and certificates at one time. The newest record is taken to be the one that has
+    seen the most rotations of the CA.
     """
     known = {digest for one in records for digest in (*one.authorities, *(it.authority for it in one.issued.values()))}
 

@@ -138,7 +138,10 @@ async def _receive(
 
 
 def _check_room(out: IO[bytes], size: int) -> None:
-    """Raise OSError if `out` is a file whose disk has no room for `size` bytes. That disk may be a node's."""
+    """Raise OSError if `out` is a file whose disk has no room for `size` bytes.
+
+    The check comes before the writing because a node may use the same disk, which the backup must not fill.
+    """
     if isinstance(out.name, str) and os.path.isfile(out.name):
         free = free_bytes(Path(out.name).parent)
         if free < size:

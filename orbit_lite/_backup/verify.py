@@ -63,7 +63,8 @@ def verify_file(file: Path, sources: KeySources, progress: Progress) -> Checked:
 def verify_pipe(pipe: IO[bytes], spool: Path, sources: KeySources, progress: Progress) -> Checked:
     """Check a backup from a pipe, as `verify_file` does.
 
-    The backup is copied to the file `spool`, without the states of its large state machines.
+    The backup is copied to the file `spool`. To keep that copy small, the state of each `LargeStateMachine`, such as
+    the actors' records, is read but left out.
     """
 
     def drop(report: BackupReport, past: Past, name: str, pieces: Iterator[bytes]) -> bool:

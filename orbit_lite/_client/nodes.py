@@ -241,9 +241,10 @@ class Nodes:
         return Metadata({TO_METADATA: way.membership_token}) if way is not None and way.membership_token else NOTHING
 
     async def _learn_token(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
-        """Fetch the membership token that calls to the newly learned node `home` must carry.
+        """Fetch the membership token for calls to `home`, a node whose address the client has just learned.
 
-        The token comes from `entrance`, the configured node that has named `home`. Return whether it has answered.
+        Calls must carry this token, which shows the cluster or process that they are meant for. The client asks
+        `entrance` for it, the configured node whose reply has named `home`. Return whether `entrance` has answered.
         """
         try:
             with suppress(Unimplemented):  # an early release
@@ -386,7 +387,8 @@ class Failover:
     Args:
         key: the call's actor, or None.
         sent: the monotonic time at which the first attempt began.
-        repeat: how a call that may have run is resent; see `Retries`.
+        repeat: the label with which the call is resent after an attempt that may have run. It tells the actor whether
+            it may run the call again; see `Attempt`. With None, such a call is not resent.
     """
 
     def __init__(

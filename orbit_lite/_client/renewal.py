@@ -111,7 +111,10 @@ class FileRenewal:
 
 
 async def keep_renewing(file: Path, warn: Callable[[str], None]) -> None:
-    """Renew an operator's cluster file as a client does, so that it outlasts its expiry and a rotation of the CA."""
+    """Keep an operator's cluster file valid until this coroutine is cancelled, in the same way as a client does.
+
+    The file is renewed before its certificate expires, and when the cluster rotates its CA. Failures go to `warn`.
+    """
 
     def make_pool() -> ConnectionPool:
         pool = ConnectionPool()

@@ -142,7 +142,13 @@ class Coordinators:
             call.cancel()
 
     async def settle(self, transaction: str, url: str, timeout: float, *, is_final: bool = False) -> Outcome:
-        """Ask the node at `url` how a transaction ended. Raises OrbitError, after which another node may be asked."""
+        """Ask the node at `url` how a transaction ended. This aborts any attempt at it that is still running.
+
+        Raises OrbitError. The caller may then ask another node.
+
+        Args:
+            is_final: also prevent later retries of the transaction from committing.
+        """
         stub = lite.TransactionsStub(self._pool.channel(url, retry=False))
         try:
             reply = await stub.settle(lite.SettleRequest(transaction, is_final), timeout=timeout)

@@ -54,7 +54,7 @@ def _load(adapter: str) -> Any:
 
 
 class _Both:
-    """Shows `inspect` one signature with both a function's current and its deprecated parameters."""
+    """A wrapper of a function, for which `inspect.signature` shows both its current and its deprecated parameters."""
 
     def __init__(self, new: Callable[..., Any], adapter: str) -> None:
         self.__wrapped__ = new

@@ -16,7 +16,8 @@ _NEW_PATHS = {f"orbit_lite.{old}": f"orbit_lite.{new}" for old, new in (RELOCATE
 class OldPaths:
     """An import finder and loader for the old paths of modules that have moved.
 
-    It comes first in `sys.meta_path`, or Python would take a leftover folder of `__pycache__` for a package.
+    It must come first in `sys.meta_path`. An old package's folder may still exist with only `__pycache__` in it, and
+    Python's own finder would import that folder as an empty package.
     """
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:

@@ -43,7 +43,11 @@ class Scope:
         return self._imported(f"import {path}", path.rpartition(".")[2], for_checkers=for_checkers)
 
     def builtin(self, name: str, attributes: Container[str]) -> str:
-        """Return how to spell a builtin inside a class: with its module if an attribute or a subpackage hides it."""
+        """Return the expression by which code inside a generated class refers to a builtin, such as `list`.
+
+        That is usually the plain name. If one of the class's `attributes` or a subpackage has the same name, the
+        expression goes through the module `builtins`.
+        """
         return f"{self.module('builtins')}.{name}" if name in attributes or name in self.package.children else name
 
     def type(self, full_name: str, *, for_checkers: bool = False) -> str:

@@ -90,7 +90,11 @@ class JobDefinition:
 
     @cached_property
     def cls(self) -> type:
-        """The actor class. It is made on first use, when all names in the function's annotations exist."""
+        """The actor class that runs the job.
+
+        It is made on first use, and not when the job is declared, because the function's annotations may name classes
+        that are defined later.
+        """
         members = {
             _WORKFLOW: self._workflow(),
             "__module__": self.function.__module__,

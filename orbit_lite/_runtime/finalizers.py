@@ -48,10 +48,11 @@ def without_finalizer(cls: type[_T]) -> _T:
 
 
 def collect_while_stuck(first_waiter: Callable[[], object]) -> None:
-    """On PyPy, run the garbage collector whenever a queue of calls that wait for a stream makes no progress.
+    """On PyPy, watch a queue of calls that wait for a free stream, and collect garbage while the queue is stuck.
 
-    An `async for` loop that was left by `break` keeps its stream until its iterator is finalized. A program that waits
-    for a stream allocates nothing, so PyPy would never collect that iterator.
+    An `async for` loop that was left by `break` occupies its stream until the garbage collector finalizes its iterator.
+    PyPy collects only when the program allocates memory. A program that only waits for a stream allocates nothing, so
+    it would wait for ever.
 
     Args:
         first_waiter: returns the head of the queue, or None if the queue is empty.

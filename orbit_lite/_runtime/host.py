@@ -63,15 +63,15 @@ def need_threads(what: str, count: int = 1) -> None:
 
 
 def resolve_if_threadless(host: str | None) -> list[str]:
-    """Look up a host's addresses with a blocking call, if this process cannot start the thread that asyncio would use.
+    """Look up a host's addresses with a blocking call, but only if this process cannot start threads.
 
-    Raises OSError.
+    asyncio's own lookup needs a thread. Raises OSError.
 
     Args:
         host: None stands for all interfaces.
 
     Returns:
-        The addresses, or an empty list if asyncio can handle the host itself.
+        The addresses. The list is empty if no lookup was made, because `host` is an IP address or threads work.
     """
     try:
         if ip_of(host or "") is None:

@@ -176,7 +176,11 @@ def context_of_callback(frame: FrameType) -> Context:
 
 
 def asyncio_caller(frame: FrameType | None) -> object:
-    """Return which of `asyncio.sleep`, `wait_for` and `as_completed` a frame runs, directly or in a helper; or None."""
+    """Return the asyncio function to which a stack frame belongs: `sleep`, `wait_for` or `as_completed`.
+
+    The frame may be that of the function itself, or of a helper in `asyncio.tasks` that the function has called. Return
+    None for any other frame.
+    """
     while frame is not None and frame.f_globals is vars(asyncio.tasks):
         if (function := _BY_CODE.get(frame.f_code)) is not None:
             return function
@@ -195,7 +199,7 @@ def gathered_by(future: object) -> list[asyncio.Future[Any]]:
 
 
 def awaited_by(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
-    """Return the future to which a task passes its cancellation."""
+    """Return the future that a task is waiting for now, or None. Cancelling the task cancels that future."""
     return getattr(task, "_fut_waiter", None)
 
 

@@ -34,9 +34,11 @@ _CANCEL_GRACE = 0.5
 
 
 def before_close(loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]) -> Callable[[], object]:
-    """Await `close()` in the loop when the program closes the loop. Return a function that cancels this.
+    """Register `close` to be awaited in the loop just before the program closes that loop.
 
-    The loop keeps `close` alive. Nothing runs if the loop is only dropped, or closed in a forked child.
+    Return a function that removes the registration. Until then, the loop holds a strong reference to `close`.
+
+    `close` is not called if the loop is garbage collected without being closed, or if a forked child closes the loop.
     """
     hook = _hook_of(loop)
     if hook is None:

@@ -55,9 +55,10 @@ class ParkedTask:
         leave_task(self._loop, self.task)
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> bool:
-        """Run the coroutine's first step. Return True if the coroutine has ended, so that this task stays parked.
+        """Run a coroutine as this task, until the coroutine ends or first has to wait. Call `enter` first.
 
-        Call `enter` first. The coroutine must not raise, except to end the process.
+        Return True if it has ended, so that the task is free for the next coroutine. Otherwise the task runs the rest
+        of it in the background. The coroutine must not raise, except to end the process.
         """
         context, steps = copy_context(), coroutine.__await__()
         try:

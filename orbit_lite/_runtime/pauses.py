@@ -31,9 +31,10 @@ _JIT: Final = "decay=0,threshold=300,function_threshold=300,trace_eagerness=60"
 
 
 def limit_pauses() -> None:
-    """Tune the garbage collector for a node.
+    """Tune the garbage collector for a node, which answers nobody while the collector runs.
 
-    On PyPy, restart the program with the needed variables if it lacks them.
+    PyPy reads these settings from environment variables when it starts. If they are not set, this restarts the program
+    with them, in the same process.
     """
     if sys.implementation.name == "cpython":
         gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])

@@ -32,7 +32,11 @@ if _IMITATES:
 
 
 class _SettleFuture:
-    """A callback that completes an `asyncio.Future`. A `Wakeup` uses it when its task waits for a real future."""
+    """A callback that completes an `asyncio.Future`.
+
+    A `Wakeup` normally imitates a future. Where it cannot, as on an unknown Python version, its task waits for a real
+    future, which this callback completes.
+    """
 
     def __init__(self, future: asyncio.Future[None]) -> None:
         self._future = future

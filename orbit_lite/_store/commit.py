@@ -140,7 +140,10 @@ class Commit:
         )
 
     def _merged(self, earlier: Mapping[str, SpaceChange], later: Mapping[str, SpaceChange]) -> dict[str, SpaceChange]:
-        """Combine two successive changes of an actor's row spaces into one change with the same effect."""
+        """Combine two successive changes of an actor's rows into one change with the same effect.
+
+        Each change is a mapping by the name of a group of rows (a *space*), such as a collection.
+        """
         spaces = dict(earlier)
         for name, change in later.items():
             first = spaces.get(name)

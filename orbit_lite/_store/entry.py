@@ -213,9 +213,9 @@ def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[st
     """Encode a commit for a log entry.
 
     Args:
-        told: Supplies the commit's transaction and nested transactions. Its own changes are ignored.
-        changes: The changes to write.
-        actors: The text form of each change's actor.
+        told: The commit as it was requested. Only the facts about its transaction and nested transactions are used.
+        changes: The changes to write, instead of those in `told`.
+        actors: The actor of each change, as `actor_to_text` writes it.
 
     Raises:
         SerializationError: A change cannot be encoded.
@@ -248,9 +248,10 @@ def name_parts(count: int, *, is_packed: bool) -> bytes:
 
 
 def read_commit(data: bytes) -> StoredCommit:
-    """Decode a large commit from the joined parts in which it was sent.
+    """Decode a commit that was too large for one log entry. `data` is the concatenation of the parts that were sent.
 
-    The parts may have an older format version than the final entry that applies them.
+    The format is detected from `data` itself, because the parts may have been sent in an older format than the final
+    log entry, which applies them.
     """
     return _unpack_commits(BytesIO(data).read, 1)[0] if data.startswith(PACKED) else _read_old(data).commits[0]
 

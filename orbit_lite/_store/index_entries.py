@@ -45,7 +45,7 @@ def entries_of(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
     """Return an actor's index entries, each as (stored name of the index, key).
 
     Args:
-        packed: The actor's packed index keys, or None if the actor is not saved.
+        packed: The actor's keys in all its indexes, encoded as bytes. None if the actor is not saved.
     """
     if packed is None:
         return set()

@@ -623,7 +623,10 @@ class Journal:
                 return
 
     def _has_peers(self) -> bool:
-        """Return whether other members store each entry. Only then does waiting for more changes pay off."""
+        """Return whether each log entry is replicated to other members.
+
+        Only then does an entry cost enough that it pays to wait for more changes before sending it.
+        """
         return not getattr(self._log, "_is_private", False)
 
     def _take(self) -> _Entry | None:
@@ -673,8 +676,11 @@ class Journal:
     def _piece(self, commit: Commit, entry: _Entry) -> bytes | None:
         """Return the bytes to add to a log entry for a commit, or None if the commit must wait for a later entry.
 
-        A commit that is too large for one entry is sent in parts, and this method adds its next part to the entry. A
-        part leaves half of the entry's room to other commits. Raises OrbitError.
+        A commit that is too large for one entry is sent in parts. This method then adds the next part to `entry`
+        itself, and returns None. A part takes at most half of the entry, which leaves room for other commits. After the
+        last part, it returns the item that makes the store apply the parts.
+
+        Raises OrbitError.
         """
         data = commit.encode(self._room, self._is_packed)
         is_whole = len(data) <= self._room or not self._store._needs_parts
@@ -754,9 +760,9 @@ class Journal:
             self._packing.add_done_callback(lambda _: self._has_asked_to_pack.set())
 
     async def _begin_to_pack(self) -> None:
-        """Switch to each version of the packed (binary) entry format as soon as all members can read that version.
+        """Move on to newer binary (*packed*) formats for log entries, each as soon as all members can read it.
 
-        This asks the log repeatedly, in the background. No commit waits for it.
+        This runs in the background, and keeps asking the log whether they can. Meanwhile commits use the older format.
         """
         version = FIRST_PACKED
         while version <= self._newest:

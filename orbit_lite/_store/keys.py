@@ -91,7 +91,7 @@ class Keys:
     def shape(self) -> str:
         """A description of the kinds of values, other than None, that these keys encode, such as "(str, number)".
 
-        It is stored, in order to notice that a changed class needs other keys.
+        This description is saved. If it differs after a change of the user's class, the saved keys no longer fit.
         """
         return " | ".join(sorted({_NAMES.get(kind, f"({self.items})") for kind in self.kinds - {NONE}})) or "None"
 

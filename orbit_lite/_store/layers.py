@@ -192,7 +192,11 @@ class Tables(Protocol):
     def scan_rows(
         self, space: bytes, start: bytes, end: bytes | None, is_reversed: bool
     ) -> Generator[tuple[bytes, bytes], None, None]:
-        """Yield (key, value) for the rows of a space in a range of keys. Close the generator at the end."""
+        """Yield (key, value) for the rows in a range of keys. The caller must close the generator.
+
+        Args:
+            space: The id of the group of rows to scan, such as one collection; see `StoredSpace`.
+        """
 
     def index_keys(self, actor: str) -> bytes:
         """Return the actor's packed index keys; empty if it has none."""

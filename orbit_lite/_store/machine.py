@@ -233,7 +233,10 @@ class RecordsMachine:
         return self.ask(lambda state: question(self._unless_emptied(state)))
 
     async def _claimed_record(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's record for the activation with this epoch, or None if the actor was claimed again."""
+        """Return the actor's record for the activation with this epoch.
+
+        Return None if a node has since taken the actor over for a newer activation.
+        """
         return self.ask(lambda state: self._unless_emptied(state).life(actor, epoch))
 
     async def _pages(self, questions: Sequence[Question]) -> list[Page]:

@@ -111,7 +111,7 @@ async def upload(
 class _Reader:
     """Reads a file in pieces on daemon threads, so that a blocked read cannot keep the command from exiting.
 
-    The process would wait for the threads of `asyncio.to_thread`.
+    `asyncio.to_thread` would not do, because the process waits for its threads before it exits.
     """
 
     def __init__(self, source: IO[bytes]) -> None:

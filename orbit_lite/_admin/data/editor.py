@@ -133,11 +133,11 @@ def _loses_failure_flags(edit: Edit) -> bool:
 
 
 class _Found(NamedTuple):
-    """An actor's record as it was read after the editor claimed the actor.
+    """An actor's saved record, as the editor has read it after taking the actor over for an edit.
 
     Attributes:
-        spaces: the names of the actor's spaces of rows. It is filled only if the edit drops them.
-        calls: the names of the actor's scheduled calls. It is filled only if the edit drops them.
+        spaces: the names of the actor's groups of rows, such as its collections. Empty unless the edit deletes them.
+        calls: the names of the actor's scheduled calls. Empty unless the edit deletes them.
     """
 
     epoch: int
@@ -185,13 +185,13 @@ class Editor:
         _log.warning(f"operator {quote(operator)} asks {quote(str(actor))}: {quote(action, 200)}")
 
     def index_keys(self, actor_type: str, state: bytes) -> list[IndexKey]:
-        """Compute the index keys of a saved state with this node's class for the actor type.
+        """Compute the keys under which the indexes list a saved state. This uses the actor's class on this node.
 
-        If this node lacks the class, return no keys. A node that has the class fills them in later.
+        If this node lacks the class, return no keys. A node that has the class adds the actor to the indexes later.
 
         Raises:
             BadState: the state does not load.
-            ClusterError: a newer class has written the state.
+            ClusterError: a newer version of the class has written the state.
         """
         if (indexes := self.registry._catalog.indexes.get(actor_type)) is None:
             return []

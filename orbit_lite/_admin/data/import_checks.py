@@ -217,9 +217,10 @@ def _check_run_rows(name: str, space: SpaceChange) -> None:
 
 
 def read_collection(declared: Declared, space: SpaceChange) -> Iterator[tuple[str, StateCodec]]:
-    """Decode the rows of a collection, and yield each row's name with the codec that has read it.
+    """Decode each saved row of a collection, in order to check it against the collection's declared type.
 
-    Raises OrbitError if a row or the collection's header does not fit the declaration.
+    For each row, yield its name for messages, and the codec that has read it. The caller can ask that codec about data
+    that did not fit. Raises OrbitError if a row or the collection's header cannot be read as declared.
     """
     try:
         declared.check_header(space.header or b"")

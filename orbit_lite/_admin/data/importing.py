@@ -164,7 +164,11 @@ class Import:
                 self._first_existing = self._first_existing or f"the first in line {line}"
 
     async def check(self) -> None:
-        """Check that the whole file is complete, and conflicts with no saved actor or unique key."""
+        """Make the checks that need the whole file. Call this after the last `take`.
+
+        Raises OrbitError if the file is empty or cut off, or if it conflicts with the keys in a unique index. It also
+        raises if an actor in the file already has saved data, unless the import has the flag `replace` or `dry_run`.
+        """
         try:
             if self._start:
                 raise ParseError("the export is cut off here: its last line is missing. Export it again")
@@ -273,9 +277,10 @@ class Import:
 
 
 async def _commit_large(session: Session, first: Edit, parts: Iterator[tuple[Part, object, object]]) -> None:
-    """Commit an actor that has several parts, one commit for each part.
+    """Save a large actor that takes several lines (*parts*) of the file, with one commit for each part.
 
-    Until the last commit, the actor has a placeholder state that makes all calls to it fail.
+    The actor must not run while it is incomplete. So until the last commit, it has a placeholder state that makes all
+    calls to it fail.
     """
     interim = None if first.state is None else UNFINISHED
     [version] = await session.commit([replace(first, state=interim, least_version=0)])

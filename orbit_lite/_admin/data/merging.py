@@ -58,7 +58,10 @@ class ScheduleMerge:
         return have_schedules and old.state == new.state and _OF_JOBS.issuperset(old.spaces)
 
     async def run(self, session: Session) -> None:
-        """Move all runs to the new actor, and delete the old actor. Its scheduled calls are not moved here."""
+        """Move all workflow runs of the old actor to the new actor, and delete the old actor.
+
+        The old actor's scheduled calls are not moved here: a later stage of the rename moves them.
+        """
         actors = [Edit(self._old, None), Edit(self._new, None)]
         batch = _BATCH
         uncounted = 1
@@ -142,10 +145,10 @@ def _set_aside(old: _Side, new: _Side, run: RunRow) -> None:
 
 
 async def _skip_times_while_open(new: _Side, run: RunRow) -> None:
-    """Record a moved, unfinished workflow run as the last run of the new schedule.
+    """Keep the new actor's schedule from starting runs while an unfinished run from the old actor goes on.
 
-    The schedule then starts no further run until this run ends. Do nothing if the schedule's own last run is
-    unfinished, too.
+    A schedule starts no run until its last run has ended. So this records the moved run as the schedule's last run. It
+    does nothing if the schedule's own last run is unfinished, too.
     """
     schedule = await new.rows.schedule(run.method)
     if schedule:

@@ -28,9 +28,10 @@ _Relative = TypeVar("_Relative", Parent, ChildRun)
 
 
 class NewNames:
-    """Rewrites rows and scheduled calls from an actor type's old name to its new name.
+    """Replaces an actor type's old name with its new name in scheduled calls and in the saved rows of workflow runs.
 
-    Pass all saved data to `note_steps` before any of it is changed.
+    It must first learn which workflow steps use either name. So pass every actor's saved data to `note_steps` before
+    changing any of it.
     """
 
     def __init__(self, old: str, new: str) -> None:
@@ -58,9 +59,10 @@ class NewNames:
                 self.has_unfinished_children |= step.child is not None and step.status is not StepState.COMPLETED
 
     def paused_users(self, part: Change) -> Iterator[str]:
-        """Yield the ids of an actor's paused workflow runs that have used the renamed job, and are safe to resume.
+        """Yield the ids of an actor's paused workflow runs that the rename should resume.
 
-        Resuming such a run only tries its code again, so it needs no decision by an operator.
+        These runs have used the renamed job, and have paused because the code no longer matched their saved steps.
+        Resuming them only tries the code again. Runs that need an operator's decision are left out.
         """
         for data in part.spaces[RUNS].rows.values() if self._users and RUNS in part.spaces else ():
             run = RunRow.read(cast(bytes, data))

@@ -124,7 +124,11 @@ class RecordsAdministration:
         return sum(flag[0] == "expire" and flag[2] > self._journal.now() for flag in flags)
 
     async def _types_with_due_runs(self) -> set[str]:
-        """Return the actor types whose workflow runs the earliest scheduled calls will wake or recover."""
+        """Return the actor types that have workflow runs which are about to be woken or recovered.
+
+        A run is woken or recovered by a scheduled call. Only one page of scheduled calls is examined: those that are
+        due first.
+        """
         calls, _ = await self._store.read(lambda state: state.calls_after((1, 0), PAGE_ITEMS))
         return {
             actor_from_text(actor).addressable_type

@@ -135,9 +135,13 @@ class Rename:
             )
 
     async def _plan_merges(self, targets: Sequence[AddressableReference]) -> list[AddressableReference]:
-        """Plan to merge an old actor into each of `targets`, the actors that already exist under the new name.
+        """Handle actors that exist under both the old and the new type name, by noting them for a later merge.
 
-        Return the targets for which no merge is possible.
+        Args:
+            targets: those actors, under the new name.
+
+        Returns:
+            The targets that cannot be merged with their old actor; see `ScheduleMerge.is_possible`.
         """
         merges = [ScheduleMerge(self._editor, AddressableReference(self._old, new.key), new) for new in targets]
         are_possible = await asyncio.gather(*(merge.is_possible() for merge in merges))

@@ -69,10 +69,12 @@ _STATUS_TIMEOUT = 0.5
 class Runs(lite.RunsBase):
     """Implements the gRPC service `orbit.lite.Runs`, which lists, starts and repairs the cluster's workflow runs.
 
-    Except for `start_run` and `count_paused_runs`, the service admits only callers who may see the state of actors.
+    Runs contain users' data. So all methods except `start_run` and `count_paused_runs` admit only callers who may see
+    the state of actors.
 
     Args:
-        allow: checks whether the current caller may call a method. None allows all calls.
+        allow: applies the access rules, which say whether the current caller may call an actor's method. None allows
+            all calls.
         hosted_types: returns the actor types that any member hosts.
         allow_remote: admit callers on other machines; see `refuse_remote`.
     """
@@ -283,7 +285,10 @@ class Runs(lite.RunsBase):
     async def count_paused_runs(
         self, count_paused_runs_request: lite.CountPausedRunsRequest
     ) -> lite.CountPausedRunsResponse:
-        """Count the paused and failed runs, and list the unhosted types that have due runs. Raises OrbitError."""
+        """Count the paused and the failed workflow runs. Raises OrbitError.
+
+        The reply also lists the actor types that have runs waiting to continue, but that no node hosts.
+        """
         await self._count()
         missing = self._missing.among(await self._kept._types_with_due_runs())
         return lite.CountPausedRunsResponse(self._paused, self._failed, missing)

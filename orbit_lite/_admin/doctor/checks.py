@@ -157,7 +157,11 @@ class _Cluster:
         )
 
     def answers(self, name: str) -> bool:
-        """Return whether the named member answers this command, another member, or the leader's heartbeats."""
+        """Return whether there is any sign that the named member is alive.
+
+        It is alive if it has answered `orbit-lite doctor` itself, another member's test call, or the leader's
+        heartbeats. The leader always counts as alive.
+        """
         if self.is_called(name) or any(patient.name == name for patient, _ in self.examined):
             return True
         if self.raft is None:

@@ -181,7 +181,7 @@ class Administration:
         return replace(view, state=state, waiting=0, is_in_doubt=False, resolution=resolution)
 
     def _outside(self) -> Iterator[TransactionView]:
-        """Yield the open transactions with participants outside the cluster."""
+        """Yield the unfinished two-phase commits that involve participants outside this cluster."""
         if self._node.config.raft:
             yield from self._node.two_phase.views()
 

@@ -51,10 +51,11 @@ class Standing:
 
 
 class Chronicle:
-    """Keeps the last changes in the cluster. `note` detects them by comparing the current state with the previous one.
+    """Keeps a list of the latest changes in the cluster, such as a new leader or a member that has gone down.
 
-    A node that is not ready, as when it starts, does not know the state of the other members. So their changes count
-    only while the node is ready.
+    `note` detects the changes by comparing the cluster's current state with its previous state. While this node is not
+    ready, as when it starts, it does not know the state of the other members. So changes of members are recorded only
+    while it is ready.
     """
 
     def __init__(self) -> None:

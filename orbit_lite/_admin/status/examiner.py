@@ -136,9 +136,10 @@ class Examiner:
         return replace(found, ruled=self._ruled, hosted=tuple(self._hosted()))
 
     async def _measure_disk(self) -> tuple[float | None, Disk | None]:
-        """Run `_try_disk` on a thread, and return the duration of a write and the disk with the least room.
+        """Run `_try_disk` on a thread. Return the seconds that a test write took, and the disk with the least room.
 
-        A hung disk reports the full timeout as its duration. Its thread stays blocked, so no second thread starts.
+        If the write hangs, this stops waiting after a timeout, and returns that timeout as the duration. The thread
+        stays blocked. Later calls wait for the same thread instead of starting another.
         """
         if (folder := self._node.config.data_dir) is None:
             return None, None

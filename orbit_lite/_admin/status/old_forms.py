@@ -55,9 +55,10 @@ class MethodReport:
 
 
 class Given(tuple[Sample, ...]):  # noqa: SLOT001  (it needs attributes)
-    """A tuple of metric samples that also carries explicit values for the deprecated `transport` and `calls`.
+    """A tuple of metric samples with two extra attributes: the deprecated statistics `transport` and `calls`.
 
-    `NodeReport` returns those values instead of deriving them from the samples.
+    A `NodeReport` normally derives these statistics from its samples. If its samples are a `Given`, it returns these
+    attributes instead.
     """
 
     transport: TransportReport

@@ -232,9 +232,10 @@ def _methods(answers: Sequence[NodeActivity]) -> list[Json]:
 
 
 def _plain_name(method: str) -> str:
-    """Return a method's display name: `ship` for a workflow's `ship$start`, and `ship (wait)` for its `ship$wait`.
+    """Return the name under which operators see the calls of a method.
 
-    Those calls are counted separately, because a wait may take long.
+    A workflow `ship` has internal methods: `ship$start` is shown as `ship`, and `ship$wait` as `ship (wait)`. They keep
+    separate names so that long waits for a result are not counted with the starts.
     """
     name, _, operation = method.removesuffix("$start").partition("$")
     return f"{name.removesuffix('.')} ({operation})" if operation else name

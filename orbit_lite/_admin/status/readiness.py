@@ -39,10 +39,11 @@ class ConsensusFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """The current facts about a node, from which `judge` decides whether it is ready and live.
+    """The current facts about a node, from which `judge` decides the node's readiness and liveness.
 
     Attributes:
-        refusal: why no member of the cluster admits the node. It is "" if a member does, or there is no other member.
+        refusal: why the other members refuse to let this node join. It is "" if any member accepts the node, or if
+            there is no other member.
         is_late: the event loop has lagged for some time.
         superseded: why the node no longer hosts actors, or "" if it still does.
         has_lease: the directory lets the node run actors now.

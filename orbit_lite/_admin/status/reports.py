@@ -159,7 +159,8 @@ class AnnounceResponseConverter(Converter[Announcement, lite.AnnounceResponse]):
 class NodeReportConverter(Converter[NodeReport, lite.GetStatusResponse], unused=["transport", "calls"]):
     """Converts a `NodeReport` to and from the reply of GetStatus.
 
-    The first release has no samples, and reads and writes the fields `transport` and `calls` instead.
+    The first release of orbit-lite knows no metric samples, and uses the fields `transport` and `calls` instead. So
+    these fields are filled in as well. A reply without samples gets samples that are derived from them.
     """
 
     uptime = Field("uptime_ms", MILLISECONDS)

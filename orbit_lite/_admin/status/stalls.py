@@ -49,7 +49,7 @@ class Stalls:
         )
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the longest recent stall of each method on each member."""
+        """Yield a metric for each member and method: the longest recent time for which it blocked the event loop."""
         longest = {(one.name, one.method): one.seconds for one in sorted(self.recent, key=lambda one: one.seconds)}
         for (member, method), seconds in longest.items():
             yield Sample("orbit_loop_stall_seconds", seconds, {"member": member, "method": method})

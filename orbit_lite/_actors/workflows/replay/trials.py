@@ -39,7 +39,10 @@ async def catch_up(replay: Replay) -> None:
 
 
 class _Unknown:
-    """A made-up step result that is not None. The trial decides its truth value, its comparisons and its class.
+    """Stands in for the result of a step that a trial replay does not run. It represents any value other than None.
+
+    Whenever the workflow's code tests the truth of this object, compares it, or checks its class, the trial picks one
+    of the possible answers.
 
     Args:
         choose: the trial's `choose`, which picks one of several options.
@@ -127,7 +130,11 @@ class Trial:
         return self.choose(None, (None, _Unknown(self.choose, request.name, _classes_in(returns))))
 
     async def run_ahead(self) -> bool:
-        """Make up answers for all requests, also past the saved rows. Return whether the code ends without an error."""
+        """Drive the workflow's code to its end, and return whether it ends without an error.
+
+        Saved steps return their saved results. For all other steps and waits, the trial makes up results, even after
+        the last saved step.
+        """
         replay = self.replay
         self._looks_ahead = True
         await catch_up(replay)
