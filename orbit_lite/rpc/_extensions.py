@@ -45,11 +45,14 @@ class Extensions:
         return replace(method, request_type=request, reply_type=reply)
 
     def labelled(self, headers: Headers) -> Headers:
-        """Return the headers with the codec's content-type."""
+        """Return a copy of `headers` in which the content-type header names the message codec that is in use."""
         return tuple((name, self.content_type if name == "content-type" else value) for name, value in headers)
 
     def check(self, head: HeaderBlock) -> str:
-        """Return the peer's content-type. Raises UnknownError, as grpclib does, if it belongs to another codec."""
+        """Return the content-type header that the peer has sent.
+
+        If the user has passed a codec, and that header names a different codec, raise UnknownError, as grpclib does.
+        """
         theirs = dict(head.fields)["content-type"]
         if self._codec is not None and theirs.partition(";")[0].removesuffix("+proto") != self.content_type:
             raise UnknownError(f"content-type {quote(theirs)!r} instead of {self.content_type}")

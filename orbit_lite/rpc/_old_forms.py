@@ -26,7 +26,10 @@ class WithOwnTarget:
 
 
 def wrapped_method(handler: Callable[..., object]) -> None:
-    """Return None. Callers of this deprecated function take None to mean that they must call `handler` itself."""
+    """Always return None. This deprecated function remains only so that existing callers keep working.
+
+    To those callers, None means that they must call `handler` directly.
+    """
 
 
 def connection_pool(
@@ -37,12 +40,13 @@ def connection_pool(
     channel_factory: Callable[[Endpoint, TransportConfig], Channel] | None = None,
     **others: Any,
 ) -> None:
-    """Initialise a pool from the deprecated argument `channel_factory`.
+    """Initialise a `ConnectionPool` whose creator has passed the deprecated argument `channel_factory`.
 
-    The pool opens each connection with the address, TLS and settings of a channel that the factory returns.
+    Whenever the pool needs a new connection, it calls the factory to get a channel. It then connects with that
+    channel's address, TLS and settings.
 
     Args:
-        new: the current `ConnectionPool.__init__`.
+        new: the regular `ConnectionPool.__init__`, which gets all arguments except `channel_factory`.
     """
     warn("ConnectionPool(channel_factory=)", "pass ssl=, metadata= and interceptors= to the pool")
     new(self, config, **others)

@@ -128,7 +128,7 @@ class CallContext:
 
     @property
     def caller(self) -> Caller | None:
-        """The caller's identity, under the name that the protocol `Scope` asks for."""
+        """The caller's identity. This alias of `identity` lets the class implement the protocol `Scope`."""
         return self.identity
 
 
@@ -145,7 +145,10 @@ class Scope(Protocol):
     def metadata(self) -> Metadata: ...
     @property
     def has_ended(self) -> bool:
-        """Whether the handler has returned. Its deadline does not apply to tasks that it left behind."""
+        """Whether the handler of the call that is being served has returned.
+
+        From then on, the call's deadline no longer applies to tasks that the handler has started and left running.
+        """
         ...
 
 

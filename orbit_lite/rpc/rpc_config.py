@@ -115,10 +115,11 @@ class TransportConfig(Config):
 
 
 def toward_nodes(config: TransportConfig) -> TransportConfig:
-    """Return `config` adapted for calls to orbit-lite nodes, so that keep-alive PINGs are sent at the full rate.
+    """Return `config` adapted for calls to orbit-lite nodes, which tolerate frequent keep-alive PINGs.
 
-    If the user has not set `keep_alive_interval`, a client normally sends fewer PINGs than the default interval
-    says, because other gRPC servers may forbid that rate. The result has the interval set explicitly.
+    Other gRPC servers may forbid frequent PINGs. So a client pings as often as `keep_alive_interval` says only if the
+    user has set that interval explicitly, and less often otherwise. In the result, the interval has the same value,
+    but counts as explicitly set.
     """
     if isinstance(config.keep_alive_interval, DefaultInterval):
         return replace(config, keep_alive_interval=float(config.keep_alive_interval))

@@ -142,8 +142,9 @@ def client_context(cafile: str | None = None) -> ssl.SSLContext:
 
     Without a file, it trusts the system's CAs, or the CAs that SSL_CERT_FILE and SSL_CERT_DIR name.
 
-    The context accepts the same chains on every Python. By default, 3.13 refuses a CA from a plain `openssl req -x509`,
-    and earlier versions refuse an intermediate CA without its root. Clients in Go, such as etcdctl, accept both.
+    The context accepts the same certificate chains on every Python version, although Python's defaults differ. By
+    default, Python 3.13 refuses a CA that was made by a plain `openssl req -x509`. Earlier versions refuse to trust an
+    intermediate CA unless they also have its root. This context accepts both, as do clients in Go, such as etcdctl.
     """
     context = ssl.create_default_context(cafile=cafile)
     if cafile is None:

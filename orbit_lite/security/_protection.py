@@ -38,7 +38,8 @@ def _refuse_all_but_probes(call: ServerCall[Any, Any]) -> None:
 class CertificateSource(Protocol):
     """The interface through which `Protection` gets a node's certificate files, and learns of revoked certificates.
 
-    `Certificates` implements it. A node's other shards use a view of that object.
+    On a node's shard 0, which obtains and renews the certificates, the class `Certificates` implements this interface.
+    The node's other shards use a view of shard 0's object.
     """
 
     node_id: NodeId
@@ -52,10 +53,12 @@ class CertificateSource(Protocol):
 
 
 class Protection:
-    """Holds a node's TLS credentials and its guard, and closes the connections of peers that lose their trust.
+    """Holds a node's TLS credentials and its `Guard`, which checks the permissions of each call.
+
+    It also closes the connections of peers that the node no longer trusts.
 
     Args:
-        authenticate: checks bearer tokens, instead of the token file.
+        authenticate: a function that checks bearer tokens. If it is set, it is used instead of the file of tokens.
         partners: nodes of other clusters that may take part in transactions.
         patience: seconds in which open calls may finish on a connection that is no longer trusted.
     """

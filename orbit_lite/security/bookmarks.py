@@ -27,7 +27,11 @@ def folder() -> Path:
 
 
 def bookmarks() -> Iterator[tuple[Path, str]]:
-    """Yield each cluster file with its node's URL ("" for a client's), newest first. Delete stale bookmarks."""
+    """Yield the path and the URL from each of this user's bookmarks, newest first.
+
+    A bookmark is a small file that records where a cluster file is, and the URL of the node that owns that file. The
+    URL is "" if the cluster file belongs to a client. A bookmark whose cluster file no longer exists is deleted.
+    """
     try:
         files = sorted(folder().iterdir(), key=lambda file: file.stat().st_mtime_ns, reverse=True)
     except (OSError, RuntimeError):

@@ -181,9 +181,10 @@ def read_private(path: Path) -> str:
 
 
 def _is_exposed(about: os.stat_result) -> bool:
-    """Return whether a file's permissions let other users access it.
+    """Return whether a file's permissions give access to users other than its owner.
 
-    If another user owns the file, its group may read it, because Kubernetes mounts secrets that way.
+    There is one exception. If the file belongs to another user than the current one, read permission for the file's
+    group is tolerated, because Kubernetes mounts secrets that way.
     """
     return mode_allows(about, 0o077 if about.st_uid == user_id() else 0o037)
 

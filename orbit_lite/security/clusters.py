@@ -100,9 +100,10 @@ def find(url: str) -> Path | None:
 
 
 def nearby(url: str) -> tuple[Path | None, tuple[str, ...]]:
-    """Return the cluster file for the local node at `url`, and the known URLs of the nodes of the same cluster.
+    """Return the path of the cluster file for the local node at `url`, and the URLs of that cluster's nodes.
 
-    Without a cluster file for the node, return None and only `url`.
+    The URLs are collected from all cluster files on this machine that belong to the same cluster. If there is no
+    cluster file for the node, return `(None, (url,))`.
     """
     path, files = find(url), dict(known())
     if path is None or path not in files:

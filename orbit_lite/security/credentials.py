@@ -228,11 +228,14 @@ class ClusterCredentials:
         return identity
 
     def _listed(self, certificate: Mapping[str, Any]) -> Identity | None:
-        """Return an identity for a peer whose certificate contains none, because the user's own CA has issued it.
+        """Return an identity for a peer whose certificate comes from the user's own CA, and so contains no identity.
 
-        If one of the certificate's alternative names is a key of `identities`, return that entry. Otherwise return
-        an identity with the client role, named after the first alternative name or the common name. Return None if
-        there is no such name, or if this cluster's certificates carry identities themselves.
+        If one of the certificate's subject alternative names is a key of the constructor's argument `identities`,
+        return the identity under that key. Otherwise return an identity with the client role. Its name is the
+        certificate's first alternative name or, if there is none, its common name.
+
+        Return None if the certificate has no name at all. Also return None if this cluster uses certificates that do
+        contain orbit-lite identities, or if the cluster's name is unknown.
         """
         if self._is_of_cluster or self._cluster is None:
             return None
@@ -375,10 +378,10 @@ def _no_password() -> str:
 def _try_both_sides(files: CredentialFiles, server: ssl.SSLContext) -> tuple[dict[str, Any], str]:
     """Test our certificate in a TLS handshake: first as a client's certificate and, if that fails, as a server's.
 
-    Raises SSLError if both tests fail.
+    Raises SSLError if it works in neither role.
 
     Returns:
-        The parsed certificate, and the reason why the first test failed. The reason is "" if that test succeeded.
+        The parsed certificate, and the reason why it does not work as a client's certificate, or "" if it does.
     """
     try:
         return _try_as_client(files, server), ""
@@ -392,7 +395,10 @@ def _try_both_sides(files: CredentialFiles, server: ssl.SSLContext) -> tuple[dic
 
 
 def _try_as_client(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, Any]:
-    """Present the certificate to a server, and return what the server sees of it."""
+    """Test the certificate in `files` as a client's certificate, in a TLS handshake in memory.
+
+    Return the certificate as the server's side has parsed it. Raises SSLError if the handshake fails.
+    """
     client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
     client.verify_mode = ssl.CERT_NONE
@@ -401,7 +407,11 @@ def _try_as_client(files: CredentialFiles, server: ssl.SSLContext) -> dict[str, 
 
 
 def _try_as_server(files: CredentialFiles) -> dict[str, Any]:
-    """Present the certificate to a client that also trusts the system's CAs, and return what the client sees of it."""
+    """Test the certificate in `files` as a server's certificate, in a TLS handshake in memory.
+
+    The client's side of the test trusts the system's CAs as well as the CAs in `files`. Return the certificate as the
+    client's side has parsed it. Raises SSLError if the handshake fails.
+    """
     client = _context(files, ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname = False
     client.load_default_certs()

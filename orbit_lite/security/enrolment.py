@@ -146,7 +146,10 @@ class EnrolmentClient:
         return Authority.parse(answer.file) if answer.file else None
 
     async def invite(self, roles: frozenset[Role], seconds: float, *, once: bool) -> JoinToken:
-        """Return a token that lets others join; see `Registrar.invite`."""
+        """Ask the node to create an invitation, and return the token with which other machines join the cluster.
+
+        The arguments are those of `Registrar.invite`.
+        """
         request = lite.InviteRequest(roles=_written(roles), seconds=int(seconds), once=once)
         return JoinToken.parse((await self._stub.invite(request, timeout=_REQUEST)).token)
 
@@ -155,7 +158,10 @@ class EnrolmentClient:
         return (await self._stub.revoke(lite.RevokeRequest(name), timeout=_REQUEST)).count
 
     async def rotate(self, *, finish: bool) -> str:
-        """Rotate the CA; see `Registrar.rotate`."""
+        """Ask the node to replace the cluster's CA with a new CA, and return the digest of the CA that signs now.
+
+        The old CA stays trusted until you call this method with `finish`. See `Registrar.rotate`.
+        """
         return (await self._stub.rotate(lite.RotateRequest(finish=finish), timeout=_REQUEST)).digest
 
     async def report(self, *, timeout: float) -> lite.CertificateReport:

@@ -36,7 +36,10 @@ _parse = lru_cache(1_000)(Identity.parse)
 
 
 def _call_of_client() -> CallContext | None:
-    """Return the current call, or None if there is no call or a node made it. Rules for actors skip nodes."""
+    """Return the call that is being served if a client has made it. Return None if a node has, or there is no call.
+
+    The distinction matters because the access rules for actors do not apply to calls from nodes.
+    """
     call = current_call()
     return None if call is None or (call.peer.identity is not None and Role.NODE in call.peer.identity.roles) else call
 
@@ -110,7 +113,13 @@ class Guard:
         return identity
 
     def _named(self, call: ServerCall[Any, Any], uri: object) -> Identity:
-        """Return the client on whose behalf a node calls."""
+        """Return the identity of the client on whose behalf another node makes this call.
+
+        The call is denied if `uri` is malformed, or names a client of another cluster.
+
+        Args:
+            uri: the client's identity, as the calling node has sent it.
+        """
         try:
             identity = _parse(str(uri))
         except ParseError as error:
@@ -231,6 +240,10 @@ class Guard:
         _log.warning("%s", text)
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the metrics of refused calls, by what the caller lacked: an identity, a role, or an actor rule."""
+        """Yield metrics that count the refused calls, labelled by the reason.
+
+        The reason is that the caller had no identity, that it lacked a required role, or that no access rule allowed
+        it to call the actor.
+        """
         for reason in ("identity", "role", "actor"):
             yield Sample("orbit_security_denials_total", self._denials[reason], {"missing": reason})

@@ -87,7 +87,11 @@ METHODS: Final[Mapping[str, frozenset[Role]]] = MappingProxyType({
 
 
 class _Missing(frozenset[Any]):
-    """The value of a list that a rule leaves out. It matches everything, whereas an empty list matches nothing."""
+    """The default for a `Rule`'s `methods`, `names` and `roles`, which shows that the user has not set that field.
+
+    It must differ from a plain empty set, which matches nothing. A field that is not set matches everything. The one
+    exception is a rule with `find`: if its `methods` is not set, it allows no method.
+    """
 
 
 _MISSING: Final = _Missing()
@@ -126,7 +130,11 @@ class Rule:
 
 
 class Rules:
-    """Rules for actors. A type that no rule names is open to all callers; any other one needs a matching rule."""
+    """The access rules that say which callers may use which actor types.
+
+    If no rule names an actor type, all callers may use that type. Once a rule names the type, a call is allowed only
+    if one of the type's rules permits it.
+    """
 
     def __init__(self, rules: Iterable[Rule]) -> None:
         self._by_actor: dict[str, list[Rule]] = {}

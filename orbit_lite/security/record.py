@@ -135,7 +135,12 @@ class Issue:
 
 @dataclass(frozen=True, slots=True)
 class Revoke:
-    """A log entry that revokes all certificates of `name`, or the invitation whose secret has the hash `name`."""
+    """A log entry that revokes certificates or an invitation.
+
+    Attributes:
+        name: either the name of a node or client, all of whose certificates are revoked, or the hash of the secret of
+            the invitation that is revoked.
+    """
 
     name: str
     now: int
@@ -153,7 +158,10 @@ class _Refound:
 
 @dataclass(frozen=True, slots=True)
 class _Bar:
-    """A log entry that revokes a certificate after a restore, because the old cluster revoked it after the backup.
+    """A log entry that carries the revocation of a certificate over to a cluster that is restored from a backup.
+
+    It is needed if the original cluster revoked the certificate after the backup was made. Without this entry, the
+    restored cluster would accept the certificate again.
 
     Attributes:
         authority: the digest of the CA that signed the certificate.
@@ -211,8 +219,12 @@ class Issued:
 class SecurityRecord:
     """The replicated state machine of a cluster's CAs, invitations and certificates.
 
-    `apply` raises nothing. It returns the identity that an `Enrol` was granted, the count of a `Revoke`, or else "".
-    For a refused entry it returns `!` and the reason.
+    `apply` never raises, and reports each entry's result as text:
+
+    - For an `Enrol` entry, the identity that was granted to the joining machine.
+    - For a `Revoke` entry, how many certificates or invitations were revoked.
+    - For other entries, an empty text.
+    - For any entry that is refused, the character `!` followed by the reason.
     """
 
     def __init__(self) -> None:
@@ -256,10 +268,11 @@ class SecurityRecord:
         return known is not None and known.is_revoked
 
     def _is_barred(self, serial: str, identity: Identity) -> bool:
-        """Return whether a client's certificate that the log does not know is revoked.
+        """Return whether a client's certificate counts as revoked although the log has no record of it.
 
-        After a restore, the log lacks the certificates that were issued after the backup, so it cannot revoke them
-        by serial number. Such a certificate counts as revoked if its client's name was revoked.
+        After a restore from a backup, the log lacks the certificates that were issued after that backup. So they cannot
+        be revoked by serial number. Instead, such a certificate counts as revoked if the name of its client has been
+        revoked.
         """
         is_named = self._barred is not None and identity.name in self._barred and Role.NODE not in identity.roles
         return is_named and serial.lower().lstrip("0") not in self._issued
@@ -301,7 +314,10 @@ class SecurityRecord:
     # ------------------------------------------------------------ entries
 
     def apply(self, _: int, data: bytes) -> bytes:
-        """Apply a committed log entry. Return its result, or `!` and the reason if the entry is refused."""
+        """Apply a committed log entry, and return its result as encoded text.
+
+        If the entry is refused, the text is the character `!` followed by the reason.
+        """
         try:
             return self._apply(decode(data)).encode()
         except OrbitError as error:

@@ -113,7 +113,7 @@ class Registrar:
 
     @property
     def others(self) -> tuple[str, ...]:
-        """URLs of nodes that may be able to sign."""
+        """The URLs of the cluster's nodes. A requester can try them if this node cannot sign certificates."""
         return tuple(self._endpoints())
 
     async def _propose(self, entry: Entry) -> str:
@@ -137,10 +137,10 @@ class Registrar:
             await self._propose(Issue(file.identity.uri, f"{file.serial:x}", file.expires, "", _now()))
 
     async def _settle(self, authority: Authority, origin: Origin) -> None:
-        """After a restore from a backup, write log entries until the cluster trusts exactly the CAs of this node.
+        """After a restore from a backup, make the cluster trust exactly the CAs that this node's cluster file lists.
 
-        Those are the CAs in the node's cluster file. The node's own certificate is recorded, too. If this method is
-        interrupted, calling it again finishes the work.
+        This writes log entries that add the missing CAs and withdraw all others. It also records the node's own
+        certificate in the log. If this method is interrupted, calling it again finishes the work.
         """
         await self._log.read(_STEP)
         file, record = await asyncio.to_thread(ClusterFile.read, self._cluster_file), self._record
@@ -312,7 +312,10 @@ class Registrar:
             await self.rotate(finish=False)
 
     async def keep(self, authority: Authority) -> None:
-        """Store a CA in this node's file. Raises ParseError if the cluster does not trust it, IoError."""
+        """Save a CA with its private key in this node's CA file, and use it for signing from now on.
+
+        Raises ParseError if the cluster does not trust that CA, and IoError if the file cannot be written.
+        """
         if authority.digest not in self._record.authorities:
             raise ParseError("this is not an authority of the cluster")
         await asyncio.to_thread(authority.write, self._file)

@@ -39,7 +39,12 @@ class JoinToken:
 
     @classmethod
     def of(cls, certificate: str, secret: bytes) -> JoinToken:
-        """Return the token for the CA with this certificate (PEM) and a secret of `SECRET_BYTES`."""
+        """Create a join token from the certificate of the cluster's CA and the secret of an invitation.
+
+        Args:
+            certificate: the CA's certificate, as PEM.
+            secret: `SECRET_BYTES` random bytes.
+        """
         return cls(fingerprint(certificate), _text(secret))
 
     @classmethod
@@ -52,7 +57,7 @@ class JoinToken:
 
     @property
     def text(self) -> str:
-        """The token as `parse` takes it, with its secret."""
+        """The token as a string, which `parse` can read back. The string includes the secret."""
         return f"{_PREFIX}{self.digest}-{self.secret}"
 
     @property

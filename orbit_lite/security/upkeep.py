@@ -115,9 +115,12 @@ class Upkeep:
             await self._wait(pause, members)
 
     async def _wait(self, seconds: float, members: tuple[str, ...]) -> None:
-        """Wait at most `seconds`, until the cluster's record of certificates or the members' addresses change.
+        """Wait for `seconds`, but return early if the cluster's record of certificates or its members' URLs change.
 
-        The addresses matter because the node's cluster file lists them.
+        The URLs matter because the node's cluster file lists them, and so has to be updated.
+
+        Args:
+            members: the members' URLs as the caller last saw them.
         """
         while seconds > 0 and not self._news.is_set() and self._registrar.others == members:
             with suppress(TimeoutError):
@@ -161,7 +164,11 @@ class Upkeep:
             return False
 
     async def _keep(self, file: ClusterFile, **news: tuple[str, ...]) -> None:
-        """Replace the fields `news` in the node's cluster file, and write the file if its text changes."""
+        """Save `file` as the node's cluster file, unless the file on disk already has the same text.
+
+        Args:
+            news: new values for fields of `file`, by field name. They are applied first.
+        """
         current = replace(file, **news)  # type: ignore[arg-type]  # names of its fields
         if current.text != await asyncio.to_thread(read_private, self._path):
             await asyncio.to_thread(current.write, self._path)

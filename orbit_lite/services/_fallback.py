@@ -115,7 +115,7 @@ class HealthyMembers:
         self._turn = 0
 
     async def find_home(self, actor: AddressableReference) -> tuple[NodeId, str]:
-        """Return the actor's node with its URL. Raises OrbitError."""
+        """Ask a healthy member which node hosts an actor, and return that node's id and URL. Raises OrbitError."""
         request = lite.FindHomeRequest(actor_to_text(actor))
         home = await self._ask(lambda stub: stub.find_home(request, timeout=_EACH), Executed.NO)
         return NodeId.parse(home.node_id), home.url
@@ -133,10 +133,12 @@ class HealthyMembers:
     async def check_id(self, transaction: str, first: int | None) -> Outcome | int:
         """Ask a healthy member whether a transaction with this id has already committed, and if so return its outcome.
 
-        Otherwise return the log index at which the new attempt begins. This is the remote form of `Records.begin`.
+        Otherwise the caller may make an attempt to run the transaction. The result is then an index of the Raft log,
+        which records when that attempt began. This is the remote form of `Records.begin`.
 
         Args:
-            first: for a retry, the index that the first attempt got.
+            first: if the transaction is being retried, the index that this method returned for its first attempt.
+                Otherwise None.
         """
         request = lite.CheckIdRequest(transaction, first)
         answer = await self._ask(lambda stub: stub.check_id(request, timeout=_EACH), Executed.NO)

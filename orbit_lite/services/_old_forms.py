@@ -62,7 +62,10 @@ def invocation_stream(
 
 
 async def invoke(self: InvocationStream, request: InvocationRequest, attempts: int) -> Any:
-    """Serve a deprecated `InvocationStream.invoke` without a timeout, which returns a value instead of JSON text."""
+    """Implement the deprecated form of `InvocationStream.invoke`, in which the caller passes no timeout.
+
+    This form returns the decoded result, whereas the current form returns JSON text.
+    """
     warn("InvocationStream.invoke without a timeout", "pass timeout=, and read the text by actors.parse_result")
     return await _value(self, request, attempts, config(self).request_timeout)
 

@@ -52,11 +52,12 @@ class _SearchConverter(Converter[Search, lite.FindRequest]):
 
 
 class QueriesService(lite.QueriesBase):
-    """Answers queries for saved actors, their indexes and their workflow runs.
+    """The gRPC service that searches the saved states of actors, and lists their indexes and their workflow runs.
 
     Args:
         allow: raises AuthenticationError if the caller may not query an actor type.
-        allow_call: checks whether the caller may see the runs of a workflow method.
+        allow_call: raises AuthenticationError if the caller may not see the runs of a workflow method. It returns the
+            caller's name if the caller may see only the runs that it has launched.
     """
 
     def __init__(self, finder: Finder, allow: Callable[[str], None], allow_call: AllowCall | None = None) -> None:

@@ -65,8 +65,8 @@ class RunnerPeers:
 
     Args:
         members: returns the running members.
-        has_founding: whether the cluster uses Raft, so that all members share one membership token: the random id
-            that the Raft group got when it was founded. That id then becomes part of `own_address`.
+        has_founding: True if the cluster uses Raft. Such a cluster has a founding id: a random id that its Raft group
+            got when it was created. That id is then included in the address that `own_address` returns.
         max_streams: how many concurrent calls a node accepts on one connection.
     """
 
@@ -90,9 +90,11 @@ class RunnerPeers:
         self._channels: dict[str, dict[Channel, int]] = {}
 
     def own_address(self) -> str:
-        """Return the text by which other nodes find this shard, or "" if the shard has no URL.
+        """Return an address that other nodes can pass to `ask_runner` to reach this shard, or "" if it has no URL.
 
-        The text consists of the cluster's founding id, the URL, and the shard's id.
+        The address has three parts, separated by spaces. The first identifies the cluster: it comes from the random id
+        that the Raft group got when it was created, and is empty without Raft. The node's URL and the shard's id
+        follow.
         """
         url = self._url_of(self._shard)
         return url and f"{self._founding()} {url} {self._shard}"
@@ -104,7 +106,13 @@ class RunnerPeers:
         return next((node.url for node in self._members() if node.id == node_of(shard)), "")
 
     async def ask_runner(self, address: str, question: Question) -> Report:
-        """Ask the shard at an `own_address` about a step. Return an empty report if that process no longer exists."""
+        """Ask the shard that was running a workflow step for that step's state.
+
+        Return an empty report if the shard's process no longer exists.
+
+        Args:
+            address: the shard's address, as its method `own_address` has returned it.
+        """
         founding, url, name = address.split(" ", 2)
         shard = NodeId.parse(name)
         has_restarted = shard == self._shard or self._url_of(shard) not in ("", url)

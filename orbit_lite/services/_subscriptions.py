@@ -130,7 +130,7 @@ def _draining() -> DrainingError:
 
 
 def _end(call: ServerCall[bytes, bytes], error: OrbitError) -> None:
-    """End a call with an error now, even if its caller does not read."""
+    """End a subscriber's call with `error` and cancel its handler, without waiting for the subscriber to read."""
     if not call.is_over:
         call.finish(status_of(error))
         if call.task is not None:
@@ -155,7 +155,14 @@ def _send_now(call: ServerCall[bytes, bytes], updates: Sequence[Update]) -> int:
 
 
 def _read_topic(data: bytes, *, is_watch: bool) -> tuple[Topic, int]:
-    """Return the topic of a serialized SubscribeRequest, and how often it was forwarded. Raises OrbitError."""
+    """Parse a serialized SubscribeRequest. Raises OrbitError.
+
+    Args:
+        is_watch: True for a request to watch a method's results, and False for a request for an actor's events.
+
+    Returns:
+        The topic to subscribe to, and how many times nodes have already forwarded the request.
+    """
     (call, forwards), request = read_call(data), _read_request(data)
     if is_watch is not bool(request.method):
         raise ConversionError("method", "Watch needs one, and Events takes none")

@@ -117,8 +117,11 @@ class Admission:
     def _advance(self, is_timer: bool = False) -> None:
         """Let queued calls begin, oldest first, until the concurrency limit is reached.
 
-        A limit that stays exhausted doubles after a while. So if calls remain queued, this sets a timer to try
-        again at that time.
+        The limit doubles if the running calls keep it fully used for a while. Queued calls can then begin even though
+        no running call has ended. So if calls remain queued, this method sets a timer to run again at that time.
+
+        Args:
+            is_timer: True if that timer has called this method.
         """
         now = monotonic()
         while self.line and self.limit.has_room(now):

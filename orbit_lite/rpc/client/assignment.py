@@ -143,9 +143,11 @@ class Assignment:
     def take_only(self, now: float) -> Slot | None:
         """Fast path: assign a call to the endpoint's only connection, and return that connection's slot.
 
-        Return None unless there is exactly one connection, no call is waiting, and the connection stays below
-        `soft_stream_limit` with this call. After this method, the caller has no waiting call to wake, and no
-        connection to close or dial.
+        Return None unless there is exactly one connection, that connection is usable, no call is waiting, and the
+        connection's number of calls, including this call, is below `soft_stream_limit`.
+
+        This method never creates follow-up work. So the caller need not check afterwards for calls to wake, or for
+        connections to close or dial.
         """
         if len(self.slots) != 1 or self.waiting:
             return None
@@ -332,9 +334,13 @@ class Assignment:
     def _has_to_stay(self, old: Slot, now: float) -> bool:
         """Return whether a connection that has reached its maximum age must still accept new calls.
 
-        A retired connection stays open until its last call ends, so endless calls could pile up any number of
-        connections. To prevent that, a connection with running calls and room for more is not retired while
-        `max_connections` others are still retiring.
+        Normally such a connection is retired: it gets no new calls, and closes when its last call ends. If calls never
+        end, retired connections could thus pile up without limit. To prevent that, the old connection stays in use if
+        all of these hold:
+
+        - At least `max_connections` other connections are retired but still open.
+        - The old connection has running calls, and room for more.
+        - Fewer than `max_connections` connections are usable or being dialled.
         """
         retiring = sum(slot.is_retiring and not slot.connection.has_left for slot in self.slots)
         is_replaced = len(list(self._usable(now))) + self.dials >= self.max_connections

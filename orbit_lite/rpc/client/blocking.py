@@ -284,7 +284,11 @@ class BlockingChannel:
         return Replies(outbox, future, watched)
 
     def request(self, *args: object, **options: object) -> ClientCall[Any, Any]:
-        """Raise ConfigurationError: stubs on this channel cannot be awaited, only passed to `call`."""
+        """Always raise ConfigurationError, because a blocking channel cannot make asynchronous calls.
+
+        An asynchronous stub calls this method if you await one of the stub's methods. Pass the stub's method to `call`
+        instead, or get a blocking stub from `stub`.
+        """
         raise ConfigurationError("a blocking channel cannot be awaited: use channel.stub(…) or channel.call(…)")
 
     # ---------------------------------------------------------------- the end
@@ -409,8 +413,11 @@ class _Watched:
 async def _pump(replies: AsyncGenerator[R, None], outbox: ToThread[R], watched: _Watched) -> None:
     """Move a call's replies into the queue for the calling thread. Cancelling this coroutine cancels the call at once.
 
-    Closing the generator would not be enough: it holds an inner generator of betterproto's, which only the garbage
-    collector closes.
+    To achieve that, this function cancels the call explicitly. Closing the generator `replies` would not end the call:
+    the call runs in a second generator inside betterproto, which stays open until it is garbage collected.
+
+    Args:
+        watched: gives access to the call, so that it can be cancelled.
     """
     try:
         async for reply in replies:

@@ -213,9 +213,10 @@ class ClientCall(Generic[Q, R]):
             await self._stream.link.drain()
 
     async def send_all(self, messages: AsyncIterable[Q] | Iterable[Q]) -> None:
-        """Send the messages of a request stream as the iterable yields them, then `end`. Raises as `send_message`.
+        """Send all messages of an iterable as the request stream, then call `end`. Raises like `send_message`.
 
-        Each message has left before the next one is made. Those of a list or a tuple leave together, which is faster.
+        Each message is written to the socket before the iterable is asked for the next. If `messages` is a list or a
+        tuple, the messages are written in batches instead, which is faster.
         """
         self._watch_sender()
         frame = self._framer
@@ -430,7 +431,10 @@ class ClientCall(Generic[Q, R]):
         return self._pause is not None
 
     def _commit(self) -> None:
-        """Keep the call on its present stream: no resend and no retry follows."""
+        """Commit the call to its current HTTP/2 stream, so that it is never resent or retried on a new stream.
+
+        This drops the request messages that were kept for a retry.
+        """
         if self._binding is TENTATIVE:
             self._binding = COMMITTED
         self._kept = []

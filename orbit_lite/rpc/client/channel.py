@@ -300,8 +300,10 @@ class Channel(CallMethods):
     async def _next_connection(self) -> Connection:
         """Wait out the backoff delay after the last dial, then dial and return the new connection.
 
-        If the last dial could not reach the server, this does not wait: it raises ConnectError until the delay has
-        passed. It also raises that error if the delay is longer than `connect_timeout`.
+        In two cases this raises ConnectError at once instead of waiting:
+
+        - The last dial could not reach the server, and the delay has not passed yet.
+        - The rest of the delay is longer than `connect_timeout`.
         """
         wait = self._redial.next_dial - asyncio.get_running_loop().time()
         patience = self.config.connect_timeout if self._is_reachable else 0.0

@@ -156,9 +156,10 @@ class FromThread(Generic[T]):
 
 
 def loop_without_thread() -> asyncio.AbstractEventLoop:
-    """Return an event loop that has no thread of its own, for calls made in `atexit` handlers.
+    """Return a shared event loop that no background thread runs, for blocking calls made in `atexit` handlers.
 
-    Waiting callers run the loop by `run_loop_without_thread`. It closes after the last `atexit` handler.
+    The loop runs only while a thread that waits for a result calls `run_loop_without_thread`. The loop is closed after
+    the last `atexit` handler.
     """
     if not _without_thread:
         runner = asyncio.Runner(loop_factory=asyncio.new_event_loop)

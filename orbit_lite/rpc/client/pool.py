@@ -52,7 +52,15 @@ LINGER = 1.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PoolStats:
-    """Statistics of all endpoints: open connections, total requests and errors, mean of the endpoints' latencies."""
+    """The statistics of a whole connection pool.
+
+    Attributes:
+        total_connections: the number of open connections to all endpoints.
+        total_requests: the number of requests to all endpoints.
+        total_errors: how many of those requests have failed.
+        average_latency_ms: the mean of the endpoints' average latencies, in milliseconds.
+        endpoints: the statistics of each endpoint.
+    """
 
     total_connections: int = 0
     total_requests: int = 0
@@ -220,9 +228,10 @@ class ConnectionPool:
         return known
 
     def hold(self, endpoint: Endpoint) -> PoolEndpoint:
-        """Return the pool's state of an endpoint, created if necessary. Raises ConnectError if the pool is closed.
+        """Return the `PoolEndpoint` that manages the connections to `endpoint`, and create it if there is none.
 
-        A balancer uses this to observe the endpoint.
+        A load balancer gets this object in order to be notified of the endpoint's calls and connections. Raises
+        ConnectError if the object would have to be created, but the pool is closed.
         """
         if (forgotten := self._forgotten.get(endpoint.url)) is not None:
             self._recall(forgotten)
@@ -380,7 +389,8 @@ class ConnectionPool:
     async def cleanup_idle_connections(self, max_idle: float | None = None) -> None:
         """Close the connections that are idle or too old. A connection's running calls finish first.
 
-        An idle endpoint that already has no connection is forgotten, with its statistics. Its channels keep working.
+        If an endpoint is idle and had no connection even before this cleanup, the pool also removes the endpoint and
+        its statistics. Existing channels to that endpoint keep working.
 
         Args:
             max_idle: seconds without a call after which a connection counts as idle. None takes the configured value.

@@ -105,7 +105,10 @@ class Observer(NamedTuple):
 
 
 class PoolEndpoint:
-    """The connections to one endpoint and their counters, which outlive the connections."""
+    """Manages a pool's connections to one endpoint, and keeps the statistics of the calls to that endpoint.
+
+    The statistics are kept when connections close.
+    """
 
     def __init__(
         self,
@@ -223,7 +226,8 @@ class PoolEndpoint:
     def _first_without_stream(self) -> object:
         """Return the call that has waited longest for a connection, if the endpoint is at its connection limit.
 
-        Return None if no call waits, or if the endpoint has fewer than `max_connections` connections and dials.
+        Return None if no call waits. Also return None if the existing connections and the running dials together are
+        fewer than `max_connections`.
         """
         assignment = self.assignment
         is_at_limit = len(assignment.slots) + assignment.dials >= assignment.max_connections
@@ -238,10 +242,10 @@ class PoolEndpoint:
         """Give back the connection of a call that has ended, and count the call in the statistics.
 
         Args:
-            slot: None if the call got no connection.
-            status: None if the caller left before the call's end.
+            slot: the connection that the call has used, or None if it got none.
+            status: the call's gRPC status, or None if the caller abandoned the call before it had a status.
             started: when the call began, in monotonic seconds.
-            stats: the statistics of the call's method. None for a stream.
+            stats: the statistics of the call's method. None for a streaming call.
         """
         now = self.last_used = monotonic()
         if slot is not None:

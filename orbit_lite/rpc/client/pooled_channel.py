@@ -140,12 +140,13 @@ class PooledChannel(CallMethods):
     def open_at_once(
         self, headers: Headers, data: Framed, now: float, expires: float, is_admitted: bool = False
     ) -> Exchange | None:
-        """Send a whole request, or return None if that would have to wait.
+        """Send a unary call's headers and message at once, and return the `Exchange` that will receive the response.
 
-        The `ticket` of the returned exchange is the slot of the connection that was used.
+        Return None, with nothing sent, if the call might have to wait. The `Slot` of the connection that was used is
+        stored in the exchange's attribute `ticket`, so that the connection can be given back when the call ends.
 
         Args:
-            is_admitted: whether the call has passed the breaker and the concurrency limit already.
+            is_admitted: whether the circuit breaker and the concurrency limit have already admitted the call.
         """
         endpoint = self._endpoint
         if self.avoid is not None or (endpoint.admission.is_active and not is_admitted):
@@ -188,7 +189,10 @@ class PooledChannel(CallMethods):
 
 
 class PoolAttempts(Attempts[PooledChannel]):
-    """The attempts of a call to one endpoint. Each avoids the connection of the attempt before."""
+    """Runs the attempts of one call to one endpoint of a pool.
+
+    If possible, a retry uses a different connection than the attempt that has just failed.
+    """
 
     def __init__(self, endpoint: PoolEndpoint, rules: RetryRules, deadline: Deadline | None, *, is_unary: bool) -> None:
         super().__init__(rules, inf if deadline is None else deadline.at, is_unary=is_unary)

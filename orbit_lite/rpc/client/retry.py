@@ -32,11 +32,14 @@ _SHORTEST = 0.01
 
 
 class RetryBudget:
-    """Token bucket of one endpoint or service (gRFC A6, throttling): a retry needs more than half of the tokens.
+    """A token bucket that limits the retries to one endpoint or service (retry throttling, gRFC A6).
+
+    Each failure takes a token, and each success adds some back. Retries are allowed only while the bucket is more than
+    half full.
 
     Args:
-        throttling: a service config's bucket size, and the tokens that a success returns. They replace the values of
-            `config`.
+        throttling: the bucket's size, and how many tokens a success adds, as a gRPC service config sets them. If this
+            is None, both values come from `config`.
     """
 
     __slots__ = ("_most", "_ratio", "is_full", "tokens")
@@ -85,9 +88,11 @@ class RetryPolicy:
     def failover(self) -> Backoff | None:
         """The backoff between the attempts of a call to an actor; None if retries are turned off.
 
-        A call to an actor has to survive the restart of the actor's node. So it keeps retrying, regardless of the
-        configured number of attempts and of the retry budget. It should also reach the actor soon after the actor
-        is available again. So this backoff caps the configured delay and jitter.
+        A call to an actor has to survive the restart of the actor's node. So the call keeps retrying, regardless of
+        the configured number of attempts and of the retry budget.
+
+        The call should also reach the actor soon after the actor is available again. So this backoff is the configured
+        backoff with an upper limit on its delay and on its jitter.
         """
         if not self.transport.retry_attempts:
             return None
@@ -142,8 +147,9 @@ class RetryPolicy:
             failures: how many attempts have failed so far, including this one.
             remaining: the seconds until the call's deadline.
             draw: a random number from 0 to 1, for jitter.
-            was_limited: whether `attempt_limit` gave the attempt a time limit of its own, to leave time for a retry.
-                If the attempt timed out or could not connect, it is then retried even if the budget is used up.
+            was_limited: True if `attempt_limit` gave the failed attempt a shorter time limit than the call has. The
+                purpose of that limit is to leave time for a retry. So if such an attempt has timed out or could not
+                connect, the retry is allowed even if the budget is used up by now.
         """
         if not self.may_repeat(error, idempotent=idempotent):
             return None
@@ -199,7 +205,10 @@ class Retries:
         self._was_limited = False
 
     def attempt_limit(self, remaining: float) -> float | None:
-        """Return the seconds that the next attempt of a unary call may take; None = all that remain."""
+        """Return the time limit in seconds for the next attempt of a unary call.
+
+        Return None if the attempt has no limit of its own, and may use the `remaining` seconds until the deadline.
+        """
         if self._rule is not None:  # a retryPolicy has no limit for an attempt (gRFC A6)
             return None
         limit = self._policy.attempt_limit(

@@ -28,8 +28,8 @@ __all__ = ["reply_of"]
 class Sender(Protocol):
     """The methods that a channel must have, so that unary calls can use it on the fast path.
 
-    All times are monotonic seconds. A sender, such as the channel itself, may serve many calls. In that it differs
-    from the `Caller` that it returns for a single call which leaves the fast path.
+    One `Sender` may serve many calls, so a channel can be its own `Sender`. If a call cannot finish on the fast path,
+    the method `caller` returns a `Caller`, which then serves that one call. All times are monotonic seconds.
     """
 
     @property
@@ -46,7 +46,10 @@ class Sender(Protocol):
         """
 
     def caller(self, exchange: Exchange | None, unary: UnaryMethod[Any], started: float, at: float) -> Caller:
-        """Return the object that a `ClientCall` uses as its channel, to continue a call that has left the fast path.
+        """Return a `Caller` for a unary call that cannot finish on the fast path.
+
+        A regular `ClientCall` then continues the call. It uses the `Caller` to open streams, and to report how the
+        call has ended.
 
         Args:
             exchange: the request in flight, if the fast path has already sent it. Otherwise None.

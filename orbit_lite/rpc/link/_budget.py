@@ -30,11 +30,13 @@ PATIENCE = 2.0
 
 
 class Reply(NamedTuple):
-    """A large reply that a server is sending.
+    """A large reply that a server is sending, and the memory that it occupies.
 
     Attributes:
-        size: the bytes of the encoded reply.
-        original: further bytes that the handler keeps meanwhile, for the message that it has encoded.
+        method: the path of the gRPC method.
+        size: the size of the encoded reply, in bytes.
+        original: the estimated size of the unencoded message, in bytes. A streaming handler still refers to that
+            message while the reply is being sent. It is 0 for a unary call.
     """
 
     method: str | None
@@ -120,9 +122,9 @@ class Load:
     def _liable(self) -> list[Backlog]:
         """Return the connections whose streams may be ended to bring memory use back within the budget.
 
-        Large messages that are still making progress are allowed to exceed the budget (see `Backlog.excused`). If
-        memory use is over the budget even without these messages, return all connections that use memory.
-        Otherwise return only the connections that have stalled.
+        Large messages on connections that still make progress may exceed the budget (see `Backlog.excused`). So this
+        method first subtracts those messages from the memory in use. If the rest still exceeds the budget, it returns
+        all connections that use memory. Otherwise it returns only the connections that have stalled.
         """
         excused = sum(backlog.excused for backlog in self.backlogs if backlog not in self.stalled)
         return [backlog for backlog in self.backlogs if self.size - excused > self.limit or backlog in self.stalled]
@@ -138,7 +140,7 @@ class Load:
         A connection has stalled if it has transferred fewer than `PACE` bytes a second since the last check.
 
         Args:
-            moved: for each connection, the total of bytes that it had transferred at the time of the last check.
+            moved: each connection's counter of transferred bytes (`Backlog.moved`), as it stood at the last check.
         """
         if self.size > self.tight:
             self.stalled = {backlog for backlog, before in moved.items() if backlog.moved - before < PACE * PATIENCE}
@@ -151,12 +153,14 @@ class Load:
             backlog.give_turn()
 
     def admit(self, backlog: Backlog, stream: Holder) -> None:
-        """Enforce the memory limit after `stream` has charged a new reply to the budget.
+        """Enforce the memory limit after a new reply of `stream` was added to the memory in use.
 
-        Normally this ends the largest streams. But an ended stream frees its memory only in the event loop's next
-        iteration, and any number of handlers may add replies before that. Ending one older stream for each new
-        reply would thus not bound the memory. So once streams with an eighth of the budget have been ended in one
-        iteration, `stream` itself is ended instead.
+        If the limit is exceeded, this normally ends the largest streams. But an ended stream frees its memory only in
+        the event loop's next iteration. Until then, any number of handlers may add further replies. So ending an older
+        stream for each new reply would not bound the memory that is really in use.
+
+        Therefore this method considers how much memory the streams that were ended in the current iteration still
+        occupy. Once that is more than an eighth of the budget, it ends `stream` itself instead of an older stream.
         """
         if self.size > self.tight and not self._is_watching:
             self._watch()
@@ -177,12 +181,13 @@ class Backlog(Watchers):
     """Tracks how much of the shared memory budget (`Load`) the streams of one connection use.
 
     On a server, it also slows down a client that does not read its replies. While too many bytes of replies are
-    unsent, `is_full` is True, and the client's new calls block in `wait`. When it is False again, they wake one
-    after the other.
+    unsent, `is_full` is True, and the client's new calls block in `wait`. When `is_full` becomes False again, those
+    calls wake one after the other.
 
     Args:
-        max_unsent: how many bytes of unsent replies make `is_full` True. None means an eighth of the unused budget.
-            With None, only unary replies count, because a client may be right to read a stream slowly.
+        max_unsent: the limit on the bytes of unsent replies, above which `is_full` is True. If this is None, the limit
+            is an eighth of the unused budget, and only the replies of unary calls count toward it. Streamed replies
+            are left out in that case, because a client may have good reason to read a stream slowly.
     """
 
     __slots__ = (
@@ -252,30 +257,34 @@ class Backlog(Watchers):
 
     @property
     def excused(self) -> int:
-        """How many of this connection's bytes may exceed the budget, as long as the connection has not stalled.
+        """How many of this connection's bytes are tolerated in excess of the memory budget.
 
-        It is the sum of:
+        They are tolerated only while the connection has not stalled. The number is the sum of these sizes:
 
-        - the large requests that have partly arrived (the setting `max_unfinished` limits these separately),
-        - the largest of the replies that are being sent,
-        - the message objects that the handlers still keep for all large replies that are being sent.
+        - The large requests that have partly arrived. The setting `max_unfinished` limits these separately.
+        - The largest of the encoded replies that are being sent.
+        - The unencoded originals of all large replies that are being sent, if their handlers still refer to them.
         """
         replies = self.replies.values()
         largest = max((reply.size for reply in replies), default=0)
         return min(self.size, sum(self.requests.values()) + largest + sum(reply.original for reply in replies))
 
     def busy_methods(self) -> set[str | None]:
-        """Return the paths of the methods whose new calls on this connection must wait before they start.
+        """Return the paths of the gRPC methods whose new calls on this connection must wait before they start.
 
         While memory is short, these are the methods that are sending a large reply on the connection. The set is
-        empty if memory is not short, or if the connection has stalled, so that those replies might never end.
+        empty if memory is not short. It is also empty if the connection has stalled, because the replies might then
+        never end, and the new calls would wait forever.
         """
         if self.load.size <= self.load.turns_from or self in self.load.stalled:
             return set()
         return {reply.method for reply in self.replies.values()}
 
     async def wait_for_turn(self, method: str | None) -> None:
-        """Wait until `method` is no longer among the `busy_methods`."""
+        """Wait until a new call of the gRPC method with the path `method` may start on this connection.
+
+        While memory is short, a call must wait as long as its method is sending a large reply. See `busy_methods`.
+        """
         turn = asyncio.get_running_loop().create_future()
         self._turns = self._turns or {}
         self._turns[turn] = method
@@ -346,10 +355,11 @@ class Backlog(Watchers):
                 return
 
     def took(self, size: int, now: float) -> None:
-        """Record that the peer has read `size` bytes, which shows that the connection is not stalled.
+        """Record that the peer has read `size` bytes, which postpones the timeout for a stalled connection.
 
-        The stall timeout counts from `taken_at`. Every `PACE` bytes move that time forward by one second, but never
-        beyond `now`. So a peer that reads too slowly still times out.
+        That timeout counts from the time `taken_at`. This method advances `taken_at` by one second for every `PACE`
+        bytes, but never beyond `now`. If the peer reads fewer than `PACE` bytes a second, `taken_at` thus falls further
+        and further behind, and the timeout still expires in the end.
         """
         self.moved += size
         self.taken_at = min(now, self.taken_at + size / PACE)

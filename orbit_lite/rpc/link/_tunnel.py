@@ -14,7 +14,10 @@ P = TypeVar("P", bound=asyncio.BufferedProtocol)
 
 
 class Tunnel(asyncio.Protocol):
-    """Speaks HTTP/1.1 on a socket to a proxy, until the proxy has opened the tunnel."""
+    """An asyncio protocol that asks an HTTP proxy for a tunnel to a server, by an HTTP/1.1 CONNECT request.
+
+    Once the tunnel is open, it hands the socket over to another protocol.
+    """
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._socket = cast(asyncio.Transport, transport)

@@ -97,7 +97,10 @@ Ending: TypeAlias = StreamReset | ConnectionEnded
 
 
 class ConnectionLost(errors.ConnectionLost, StreamTerminatedError):
-    """The library's ConnectionLost, which programs written for grpclib also catch as StreamTerminatedError."""
+    """orbit-lite's error `ConnectionLost`, extended to be also a `StreamTerminatedError` of grpclib.
+
+    Programs that were written for grpclib thus catch it, too.
+    """
 
 
 def explain(ending: Ending, *, is_late: bool) -> OrbitError:

@@ -106,7 +106,7 @@ class Exchange(Wakeup):
         self._interrupt().on_reset(code, fault)
 
     def on_progress(self) -> None:
-        """Do nothing: there is no more to send."""
+        """Ignore the notice that flow control allows sending more data, since the whole request was sent already."""
 
     def fail(self, failure: Ending) -> None:
         self._interrupt().fail(failure)
@@ -120,7 +120,11 @@ class Exchange(Wakeup):
 
 
 def deliver(responses: ResponsesReceived, connection: Connection) -> bool:
-    """Give each response of a batch to its exchange or stream. Return whether the connection has fewer streams now."""
+    """Pass each response of a received batch to the `Exchange` or `Stream` of its call.
+
+    An `Exchange` (a unary call on the fast path) that gets a successful reply is finished at once, and removed from the
+    connection's streams. Return whether any call was removed in this way.
+    """
     head, tail, streams = responses.head, responses.tail, connection.streams
     # A header block that was read before keeps the result.
     is_ok = type(head.memo) is Metadata and type(tail.memo) is Outcome and tail.memo.status is OK

@@ -129,7 +129,11 @@ class Outbox:
         return sent
 
     def take_receipt(self, data: bytes) -> bool:
-        """Handle the answer to a PING. Return whether it answers a PING from `ask_for_receipt`."""
+        """Handle the peer's acknowledgement of a PING, whose payload is `data`.
+
+        If `ask_for_receipt` sent that PING, record in `delivered` that the peer has received all bytes before the PING,
+        and return True. For any other PING, return False.
+        """
         sent = int.from_bytes(data)
         if sent not in self._receipts:
             return False
@@ -162,11 +166,12 @@ class Outbox:
             self._hush = None  # breaks the reference cycle
 
     def sent(self, weight: int = CALL, *, is_last: bool = False) -> None:
-        """Record that a call has added to the output, and flush now or schedule a flush.
+        """Record that a call has added frames to the pending output, and flush the output now or schedule a flush.
 
         Args:
-            weight: how much the addition counts toward a full batch.
-            is_last: the call sends nothing more.
+            weight: how much this addition counts. The output is flushed at the latest when the weights of all additions
+                since the last flush reach `BATCH`.
+            is_last: True if the call will send nothing more.
         """
         if len(self._h2.out) >= BATCH_BYTES:
             self.flush()

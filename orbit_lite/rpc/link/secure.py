@@ -31,14 +31,17 @@ SHARE = 0.002
 
 
 class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
-    """The TLS layer of one connection: the protocol of its socket, and the transport of its HTTP/2 `Connection`.
+    """The TLS layer of one connection, which sits between the socket and the HTTP/2 `Connection`.
+
+    Toward the socket it acts as an asyncio protocol, and toward the `Connection` as an asyncio transport.
 
     Args:
-        make: creates the connection. It is called after the handshake.
-        host: the server's name, on a client. None on a server.
-        url: the server's address, under which a client caches the session.
+        make: creates the `Connection`. It is called after the handshake.
+        host: on a client, the server's name. None on a server.
+        url: on a client, the server's address. It is the key under which the TLS session is cached.
         handshakes: on a server, the object that limits and schedules its handshakes.
-        make_plain: creates the connection of a client that begins with plain HTTP/2. None refuses such a client.
+        make_plain: on a server, creates the `Connection` for a client that speaks HTTP/2 without TLS. If this is None,
+            such a client is refused.
     """
 
     def __init__(
@@ -310,8 +313,10 @@ class SecureTransport(asyncio.BufferedProtocol, asyncio.Transport):
 class Handshakes:
     """Keeps TLS handshakes from overloading a server, since any peer can start them without authentication.
 
-    If too many handshakes are open, the oldest handshake of the host with the most is aborted. Handshakes may also
-    use only a part of the event loop's time, because each costs about a millisecond, as much as 50 calls.
+    If too many handshakes are open, this finds the host that has the most, and aborts that host's oldest handshake.
+
+    It also limits the share of the event loop's time that handshakes get. One handshake costs about a millisecond,
+    which is as much as 50 calls.
 
     Args:
         timeout: the seconds that a handshake may take.

@@ -135,8 +135,8 @@ class Timer:
 class Timers(Expiry):
     """Runs many callbacks at their deadlines, using a single timer of the event loop.
 
-    The base class `Expiry` needs a function that lists the open calls, as a connection or a server can provide.
-    This class keeps a set of its pending timers instead, so it also works for calls that are in no such list.
+    The base class `Expiry` does not store what it has to expire. It asks its owner, such as a connection or a server,
+    for the open calls. This class stores its pending timers itself, so it needs no owner that can list the calls.
     """
 
     __slots__ = ("_bucket",)
@@ -157,9 +157,10 @@ class Timers(Expiry):
         return timer
 
     def forget(self, key: float) -> None:
-        """Cancel the event loop's timer if no callback is pending any more. Only `Timer` calls this.
+        """Cancel the underlying timer of the event loop if no callback is pending any more. Only `Timer` calls this.
 
-        If the loop's timer is due within a minute, it is left to fire without effect.
+        As an exception, the underlying timer is not cancelled if it is due within a minute. It then fires, and finds
+        nothing to do.
         """
         if not self._bucket and self.earliest > monotonic() + _SOON:
             self.stop()

@@ -62,7 +62,7 @@ class Places:
         return self.waiters[0] if self.waiters else None
 
     def offer(self) -> None:
-        """Wake as many waiting calls as there are free places."""
+        """Wake as many waiting calls as the connection's limit on concurrent streams now allows, oldest first."""
         if not self.waiters:
             return
         free = self._free() - self.offers

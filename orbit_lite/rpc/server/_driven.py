@@ -20,8 +20,8 @@ from orbit_lite.rpc.wire.headers import RequestHead
 class DrivenServerCall(ServerCall[bytes, bytes]):
     """A call to a `DrivenServer`, whose single handler serves all methods. Its messages are raw bytes.
 
-    The server does not know which method a request's path stands for. The handler looks that up, and then sets the
-    attribute `method`.
+    The server has no table of methods, so it cannot tell from a request's path which method is called. The handler
+    must look up the method itself, and store it in this call's attribute `method`.
     """
 
     __slots__ = ()
@@ -37,7 +37,10 @@ class DrivenServerCall(ServerCall[bytes, bytes]):
         return self._head_sent
 
     def compress_replies(self, encoding: str) -> None:
-        """Set the encoding of the next replies; "" = none. The response's headers must name it."""
+        """Compress the following replies with `encoding`, such as "gzip". Pass "" to send them uncompressed.
+
+        The caller must make sure that the response's header grpc-encoding names the same compression.
+        """
         self._frame = partial(self._served.frame, packed=encoding)  # type: ignore[call-arg]
 
     def send_now(self, message: bytes) -> bool:

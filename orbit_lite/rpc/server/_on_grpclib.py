@@ -27,10 +27,11 @@ _Recognise = Callable[[Mapping[str, Any] | None], Caller | None]
 
 
 def for_both_servers(handlers: Mapping[str, Handler], guard: _Guard, recognise: _Recognise) -> dict[str, Handler]:
-    """Return handlers that run unchanged on our server, and also on grpclib's.
+    """Wrap a service's handlers, so that they work on grpclib's server as well as on orbit-lite's own server.
 
     Args:
-        guard: runs before each request is read on grpclib's server, in place of the service's `__guard__`.
+        guard: the access check to run on grpclib's server before a request is read. It is needed because that server
+            does not call the service's `__guard__`.
         recognise: returns the identity in a certificate that grpclib's server has verified.
     """
     return {
@@ -41,7 +42,11 @@ def for_both_servers(handlers: Mapping[str, Handler], guard: _Guard, recognise: 
 
 @dataclass(frozen=True, slots=True)
 class _Adapter:
-    """Wraps the handler of one method. On grpclib's server it adds the guard, the current call and our errors."""
+    """Wraps the handler of one method, so that it also works on grpclib's server.
+
+    On orbit-lite's own server, it just calls the handler. On grpclib's server, it adds what that server lacks: it sets
+    `current_call`, runs the access check `guard`, and converts an OrbitError into the call's status.
+    """
 
     path: str
     handle: Callable[[Any], Awaitable[None]]

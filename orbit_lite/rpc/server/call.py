@@ -208,7 +208,7 @@ class ServerCall(Generic[Q, R]):
 
     @property
     def context(self) -> CallContext:
-        """The result of `current_call` in this call's handler."""
+        """The `CallContext` that describes this call. The call's handler gets it from `current_call()`."""
         context = self._context  # not a cached_property, whose lock would cost more than a new context
         if context is None:
             head = self._head
@@ -257,7 +257,10 @@ class ServerCall(Generic[Q, R]):
 
     @property
     def is_over(self) -> bool:
-        """Whether the call has ended for the peer."""
+        """Whether the call's status has been set, or the client has cancelled the call or lost its connection.
+
+        The handler may still be running.
+        """
         return self.status is not None or self.is_abandoned
 
     # ---------------------------------------------------------------- receiving
@@ -381,10 +384,11 @@ class ServerCall(Generic[Q, R]):
     async def send_message(self, message: R) -> None:
         """Send a reply; wait if the peer's flow control requires it.
 
-        A stream's reply has left this process when this returns, whatever the handler does next.
+        If the replies are a stream, the message has been written to the socket when this returns. So it is sent even
+        if the handler blocks the event loop afterwards.
 
-        Raises ResourceExhausted above the size limit, and SerializationError if the message cannot be encoded. Nothing
-        of the message is sent then.
+        Raises ResourceExhausted if the message exceeds the size limit, and SerializationError if it cannot be encoded.
+        Nothing of the message is sent then.
         """
         if self._may_send_now:
             framed = self._frame(message)
@@ -603,7 +607,7 @@ class ServerCall(Generic[Q, R]):
             await self.send_message(reply)
 
     async def flush_reply(self) -> None:
-        """Send a reply that `hold` has kept; wait if the peer's flow control requires it."""
+        """Send the unary reply that `hold` has buffered, if any. Wait if the peer's flow control requires it."""
         reply, self._reply = self._reply, None
         if reply is None or self.is_over:
             return

@@ -50,7 +50,8 @@ class LoadReporter:
     def attach(self, call: ServerCall[Any, Any]) -> None:
         """Count a call, and add the latest load report to the call's trailers.
 
-        The server runs this method before each handler, as one of its guards.
+        The server calls this method before each handler. For that, the method is registered as a guard (a check that
+        precedes the handler), although it checks nothing.
         """
         self._calls += 1
         self._measure(call.started)

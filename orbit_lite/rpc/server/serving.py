@@ -579,7 +579,11 @@ class Server:
         self._closed.set()
 
     async def wait_closed(self) -> None:
-        """Wait until the server has stopped completely, at most cancel_grace and about a second after `close`."""
+        """Wait until `close` has been called, and the server has stopped completely.
+
+        After `close`, cancelled handlers get up to `cancel_grace` seconds to clean up. Connections then get about one
+        more second to close.
+        """
         await self._closed.wait()
         await self._wait_for({*self._calls, *self._service_tasks()})
         if self._connections:

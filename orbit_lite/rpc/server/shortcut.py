@@ -164,4 +164,7 @@ class Shortcut:
 
 
 def _ignore(_: object) -> None:
-    """Do nothing. This is `on_abandoned` for the `ServerCall` that a batch shares, which no peer can cancel."""
+    """Do nothing. This is the callback `on_abandoned` for the `ServerCall` that the fast path creates.
+
+    That one `ServerCall` stands for a whole batch of requests. No client can cancel it, so the callback has no work.
+    """

@@ -102,7 +102,10 @@ class Upkeep:
         return True
 
     def limit_owner(self, connections: Iterable[Connection], new: Connection) -> None:
-        """If the peer of the connection `new` has too many connections, close one, chosen as `make_room` does."""
+        """If the peer that has opened the connection `new` now has too many connections, close one of them.
+
+        The connection to close is chosen by the same rules as in `make_room`.
+        """
         own = [connection for connection in connections if connection.owner == new.owner and not connection.ended]
         if len(own) > self.max_own_connections:
             _close_one(own, new, "this identity has too many connections")

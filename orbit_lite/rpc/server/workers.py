@@ -51,7 +51,10 @@ LOOK_AGAIN = 5.0
 
 
 class Worker:
-    """One worker process, as the `main` of `run_workers` sees it. Serve on `sock` until `stopping` returns."""
+    """Describes one worker process. `run_workers` passes it to your function `main` in that process.
+
+    Your `main` should start a server on the socket `sock`, and serve until `await worker.stopping()` returns.
+    """
 
     def __init__(self, index: int, sock: socket.socket) -> None:
         self.index = index
@@ -72,7 +75,11 @@ class Worker:
         return self._stopping.is_set()
 
     async def stopping(self) -> None:
-        """Wait until this process has to end. Then drain the server and return, within the grace period."""
+        """Wait until this worker process is told to stop.
+
+        After this returns, your `main` should drain its server and return. It has the `grace` seconds of `run_workers`
+        for that.
+        """
         await self._stopping.wait()
 
 

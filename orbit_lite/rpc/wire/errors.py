@@ -78,8 +78,9 @@ class _GrpclibError(GRPCError):
 class RpcError(OrbitError, _GrpclibError):
     """A call ended with a status other than OK. Either the peer sent it, or the gRPC layer on this side set it.
 
-    `executed` is YES for statuses that only a handler can send, since no gRPC library produces them by itself
-    (grpc/doc/statuscodes.md). An RpcError is also grpclib's `GRPCError`.
+    The attribute `executed` says whether the server's handler has run. It is YES for the statuses that no gRPC library
+    produces by itself (grpc/doc/statuscodes.md), since only a handler can have sent those. An RpcError is also
+    grpclib's `GRPCError`.
 
     Attributes:
         message: the peer's text as received. `str()` shortens it to one line.

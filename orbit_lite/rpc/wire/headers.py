@@ -262,7 +262,10 @@ def _cut(message: str, limit: int) -> str:
 def request_headers(
     path: str, *, scheme: str, authority: str, timeout: float | None, user_agent: str, metadata: MetadataLike | Metadata
 ) -> Headers:
-    """Return a request's headers in the specified order. Raises MetadataError, and ValueError if no time is left."""
+    """Return a request's headers, in the order that the gRPC specification prescribes.
+
+    Raises MetadataError for invalid metadata, and ValueError if `timeout` is zero or less.
+    """
     text = None if timeout is None else encode_timeout(timeout)
     return _request_head(path, scheme, authority, text, user_agent) + as_metadata(metadata).encode()
 

@@ -48,7 +48,10 @@ class LoadRequest(betterproto.Message):
 
 @lru_cache(128)  # a server repeats its report until it has a new one
 def read_report(data: bytes) -> LoadReport | None:
-    """Return the report in a call's trailers, or None if it is malformed: that must not fail the call."""
+    """Decode the load report that a server has sent in a call's trailers.
+
+    For malformed data, return None instead of raising, because a bad report must not make the call fail.
+    """
     try:
         return codec.decode(LoadReport, data)
     except SerializationError:

@@ -20,10 +20,13 @@ _DIGITS_THAT_COUNT = 4
 
 
 def encode_timeout(seconds: float) -> str:
-    """Return a remaining time as text, in the finest unit that fits in eight digits, rounded up to four figures.
+    """Return a call's remaining time as the value of the header grpc-timeout.
 
-    The error is below a thousandth. In return, calls with the same timeout have the same text and thus equal header
-    blocks. Raises ValueError for zero and less: such a call has failed already and must not be sent.
+    The value uses the smallest unit in which the number has at most eight digits. The number is rounded up to four
+    significant digits, which changes it by less than a thousandth. Thanks to the rounding, calls with the same timeout
+    get the same text, and so have equal header blocks.
+
+    Raises ValueError if `seconds` is zero or less: such a call has failed already and must not be sent.
     """
     return round_timeout(seconds)[0]
 

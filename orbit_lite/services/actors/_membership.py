@@ -37,8 +37,9 @@ _FOR_ALL: Final = frozenset({"/orbit.lite.Diagnosis/Examine", "/orbit.lite.Shard
 class MembershipTokens:
     """Adds membership tokens to a node's outgoing calls, and checks the tokens of incoming calls.
 
-    A membership token is a random id that shows that a node belongs to this cluster, and not to a copy of it. Each
-    event loop of a node has one instance of this class. Call `update` after each change of the members.
+    A membership token is a random id that shows that a node belongs to this cluster. Names cannot show that, because a
+    second cluster that runs on a copy of the database has the same names. Each event loop of a node has one instance of
+    this class. Call `update` whenever the cluster's list of members changes.
 
     Calls from members that have just left are still accepted, so that these members can finish their transactions.
     """
@@ -75,17 +76,19 @@ class MembershipTokens:
         self._known = {*self._by_node.values(), founding}
 
     def for_clients(self, node_id: NodeId) -> str:
-        """Return the membership token that a client sends to a member.
+        """Return the membership token that a client must send with its calls to the member `node_id`.
 
-        In a cluster without tokens, this is a hash of the member's id.
+        The token lets the member check that the call was meant for it. If the member has no membership token, return a
+        hash of its id instead.
         """
         self.update()
         return self._by_node.get(node_id) or _token_of_id(node_id)
 
     def metadata_for(self, endpoint: Endpoint, is_new: bool) -> Metadata:
-        """Return the metadata for calls to an endpoint: the receiver's expected token, and this node's tokens.
+        """Return the metadata that this node adds to its calls to `endpoint`.
 
-        The metadata is empty if no member with a membership token has this address.
+        The metadata has two entries. One is the membership token of the member that this node expects at that address.
+        The other lists this node's own tokens. The metadata is empty if no member with a token has that address.
 
         Args:
             is_new: whether this is the first call to the endpoint. If so, the list of members is read again first,

@@ -45,10 +45,11 @@ class ShardDescription(codec.Message):
 
 
 async def describe(pool: ConnectionPool, url: str, timeout: float, about: str = "") -> ShardDescription:
-    """Ask the shard at a URL to describe itself. Raises OrbitError.
+    """Ask the shard that listens at `url` for its id and the ports of its node's shards. Raises OrbitError.
 
     Args:
-        about: the id of a node whose status and membership token are wanted. Empty for the shard's own node.
+        about: the answer also contains the status and the membership token of one node, and this is that node's id.
+            Leave it empty to ask about the node to which the shard belongs.
     """
     channel, request = pool.channel(url, retry=False), _DescribeShardRequest(about)
     return await channel.unary_unary("/orbit.lite.Shards/Describe", request, ShardDescription, timeout=timeout)
@@ -85,7 +86,10 @@ class Probes:
         ]
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run a task until `close`. It does not inherit the deadline of the present call."""
+        """Start `work` as a background task, which `close` cancels.
+
+        The task does not inherit the deadline of the code that calls this method.
+        """
         return self._tasks.spawn(work, name)
 
     async def close(self) -> None:

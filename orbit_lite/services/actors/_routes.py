@@ -58,10 +58,12 @@ class _Sharded(NamedTuple):
 
 
 class Routes:
-    """Resolves actors to shards, and shards to addresses. Implements `Homes` and `NodeResolver` for one shard.
+    """Finds the shard that hosts an actor, and the address at which that shard can be called.
+
+    Each shard has its own instance, which implements the protocols `Homes` and `NodeResolver`.
 
     Args:
-        shard: the id of this shard.
+        shard: the id of the shard that uses this instance.
         count: the number of shards of this node.
     """
 

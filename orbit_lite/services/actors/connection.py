@@ -184,7 +184,10 @@ class OrbitConnectionService(ConnectionServiceBase):
 
 
 class _ServerStream:
-    """One OpenStream being served: a reader, and a task per running invocation."""
+    """Serves one call of `OpenStream`, the bidirectional gRPC stream over which Orbit-RS sends its invocations.
+
+    One task reads the incoming messages, and each invocation runs in a task of its own.
+    """
 
     def __init__(self, service: OrbitConnectionService, stream: ServerCall[Any, Any]) -> None:
         self.running: set[asyncio.Task[None]] = set()

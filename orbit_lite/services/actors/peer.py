@@ -78,7 +78,11 @@ class ActorPeer:
 
     @property
     def speaks_actors(self) -> bool:
-        """Whether the node serves `orbit.lite.Actors`, as far as we know."""
+        """Whether the node is assumed to offer the gRPC service `orbit.lite.Actors`.
+
+        This is True until a call shows that the node has only Orbit-RS's older protocol. It becomes True again when
+        the stream of that protocol is lost.
+        """
         return not self._has_stream_only or self._stream.losses != self._losses
 
     async def invoke(self, call: bytes, *, timeout: float, metadata: Metadata | None = None) -> bytes:

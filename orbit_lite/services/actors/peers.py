@@ -71,7 +71,11 @@ class PeerStreams:
     async def invoke(
         self, node_id: NodeId, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None
     ) -> JsonText:
-        """Invoke an actor on a node; see `Invoker`. Raises NodeNotFound when the node's address is not known."""
+        """Call an actor's method on the node `node_id`, and return the result as JSON text.
+
+        Raises NodeNotFound if the node's address is not known. `Invoker.invoke` describes the arguments and the other
+        errors.
+        """
         call = write_call(request.reference, request.method, request.arguments, request.call_id)
         if request.attempt:
             call = with_attempt(call, request.attempt)
@@ -87,7 +91,7 @@ class PeerStreams:
     async def stream(
         self, node_id: NodeId, request: InvocationRequest, *, timeout: float
     ) -> AsyncGenerator[JsonText, None]:
-        """Yield the values of a method that is an async generator; see `Invoker`."""
+        """Call an actor's async generator method on the node `node_id`, and yield each of its values as JSON text."""
         call = write_call(request.reference, request.method, request.arguments)
         _, peer = await self._find(node_id)
         async with aclosing(peer.stream(call, timeout=timeout, metadata=_context())) as replies:
@@ -95,7 +99,11 @@ class PeerStreams:
                 yield read_result(reply)[0]
 
     async def _subscribe(self, node_id: NodeId, topic: Topic, *, forwards: int) -> AsyncGenerator[Update, None]:
-        """Subscribe to a topic at another node, and yield its updates. See `OtherNodes`."""
+        """Subscribe to a topic at another node, and yield its updates. Close the generator to unsubscribe.
+
+        Args:
+            forwards: how often nodes have forwarded the subscription.
+        """
         async with aclosing(subscribe_at(self._pool, await self.resolve_node(node_id), topic, forwards)) as updates:
             async for update in updates:
                 yield update

@@ -60,7 +60,10 @@ class ActorsService(lite.ActorsBase):
         return {INVOKE: self._answer_at_once}
 
     def _answer_at_once(self, data: bytes) -> bytes | None:
-        """Fast path of `invoke`: answer a call that runs on this shard without waiting. Return None for other calls."""
+        """Fast path of `invoke`: run an actor's method synchronously, and return the encoded response.
+
+        That is possible only if the actor is on this shard, and the call needs no waiting. Otherwise return None.
+        """
         if self.is_draining or (short := read_short(data)) is None:
             return None
         reference, method, arguments, _, _ = short
@@ -192,10 +195,10 @@ def _note_wait(method: str) -> None:
 
 
 def _check_spare(request: InvocationRequest, timeout: float | None) -> None:
-    """Raise ClusterError if a client has sent a call that claims an extended time limit.
+    """Raise ClusterError if a call claims an extended time limit, but comes from a client instead of a node.
 
-    Nodes add extra time to the calls of transactions, workflow steps and scheduled calls. Without this check, a
-    client could pass off its call as such a call, and so exceed the node's time limits.
+    Nodes add extra time to the calls that they make for transactions, workflow steps and scheduled calls. Without this
+    check, a client could disguise its call as one of those, and so exceed the node's time limits.
     """
     if timeout and has_spare_time(request, timeout):
         check_node(current_call())

@@ -59,7 +59,10 @@ class ShardsService(lite.ShardsBase):
 
 
 class Relaying:
-    """Wraps a service of shard 0, and forwards the unary requests that are `addressed_to` another shard of its node.
+    """Wraps a gRPC service on a node's shard 0, and forwards requests that are meant for the node's other shards.
+
+    A caller names the target shard in the request's metadata, which the function `addressed_to` creates. Only unary
+    requests are forwarded. The wrapped service handles all others, and those that name no shard.
 
     Args:
         resolver: finds the endpoints of the shards.

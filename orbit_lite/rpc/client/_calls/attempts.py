@@ -76,7 +76,11 @@ class Attempts(ABC, Generic[C]):
         return False
 
     def has_response_headers(self) -> bool:
-        """Return whether the failed attempt got response headers. Only a service config's retryPolicy needs this."""
+        """Return whether the server had sent response headers before the last attempt failed.
+
+        The answer matters only for calls that are retried under the retryPolicy of a gRPC service config. This base
+        class always returns False.
+        """
         return False
 
     def count_retry(self) -> None:

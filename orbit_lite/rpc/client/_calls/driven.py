@@ -16,13 +16,15 @@ from orbit_lite.rpc.wire.metadata import Metadata
 
 
 class DrivenCall(ClientCall[bytes, bytes]):
-    """A call with raw bytes as messages, whose sending and retries `orbit_lite.grpcio` controls.
+    """A client's call with raw bytes as messages, for the grpcio-compatible API in `orbit_lite.grpcio`.
 
-    A streaming call makes its further attempts itself. A unary call is a single attempt, so that it can be hedged.
+    That API controls how the call is sent and retried. For a streaming call, one `DrivenCall` covers all attempts, and
+    retries by itself. For a unary call, each attempt is a separate `DrivenCall`, so that attempts can overlap
+    (hedging).
 
     Args:
-        attempts: the retry state. The call begins as its current attempt.
-        channel: the channel of that attempt.
+        attempts: the call's retry state. Its current attempt is the first attempt that this object makes.
+        channel: the channel for that attempt.
     """
 
     def __init__(self, attempts: Attempts[Any], channel: PooledChannel, method: Method, metadata: Metadata) -> None:
@@ -45,7 +47,10 @@ class DrivenCall(ClientCall[bytes, bytes]):
 
     @property
     def tail(self) -> HeaderBlock | None:
-        """The header block with the status. It is `head` if the response has nothing else."""
+        """The response's trailers, which contain the status. None until the whole response has arrived.
+
+        If the response consists of a single header block, this is that block, the same as `head`.
+        """
         return self._stream.link.tail or self.head if self._stream.is_answered else None
 
     @property

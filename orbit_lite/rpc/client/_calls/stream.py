@@ -138,7 +138,10 @@ class ClientStream(Generic[R]):
         self._has_sent_end = True
 
     def send_at_once(self, framed: Framed) -> bool:
-        """Open the stream with a whole request, unless that has to wait. Return whether it was sent."""
+        """Open the HTTP/2 stream, send the call's only request message, and return True.
+
+        Return False, with nothing sent, if sending would have to wait, or if the call has failed or has no time left.
+        """
         now = monotonic()
         timeout = None if self.deadline is None else self.deadline.remaining(now)
         if timeout == 0.0 or self.failure is not None:

@@ -18,8 +18,9 @@ class Hedges:
     """Decides when each attempt of one hedged call begins.
 
     Args:
-        attempts_retry: whether each attempt has a retry loop of its own. If so, a failed attempt has already used
-            up its retries, so no further attempt begins after it.
+        attempts_retry: True if each hedged attempt is itself retried by the code that runs it. An attempt that is
+            reported as failed has then used up its retries already. So after such a failure, this object starts no
+            further attempts.
     """
 
     def __init__(self, rule: Hedging, budget: RetryBudget, *, attempts_retry: bool = False) -> None:

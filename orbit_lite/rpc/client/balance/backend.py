@@ -76,8 +76,8 @@ class Backend:
     def note_latency(self, latency: float, now: float, *, is_complete: bool) -> None:
         """Add the duration of a call to the endpoint's average latency.
 
-        A call is ignored if a call that began later has already been recorded. Such a call, for example a long
-        poll, was slow for reasons of its own, and says nothing about the endpoint.
+        The call is ignored if it was overtaken: another call began later, and has already been recorded. An overtaken
+        call, for example a long poll, was slow for reasons of its own. Its duration says nothing about the endpoint.
 
         Args:
             is_complete: False if the call failed or was cancelled. Its duration then counts only if it is above

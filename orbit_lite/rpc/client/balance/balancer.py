@@ -166,7 +166,11 @@ def _is_better(one: Backend, other: Backend, now: float) -> bool:
 
 
 class Weighted(Policy[B]):
-    """Endpoints take turns in proportion to their weights: earliest deadline first (gRFC A58)."""
+    """The weighted round-robin policy (gRFC A58): each endpoint gets calls in proportion to its weight.
+
+    It uses earliest-deadline-first scheduling. Each endpoint is due again after a period that is inversely
+    proportional to its weight, and the endpoint that is due first gets the next call.
+    """
 
     def update(self, backends: Sequence[B]) -> None:
         self.backends = backends

@@ -109,7 +109,11 @@ class BackgroundCall(BalancedCall[Q, R]):
         self._task = create_task(self._run(message), name=self.method.path)
 
     async def recv_initial_metadata(self) -> None:
-        """Wait for the end of the call, since only that decides which attempt counts."""
+        """Wait until the whole call has ended, and not only for the response's headers. Raises the call's error.
+
+        The call may have several attempts, each with its own headers. Only at the end is it known which attempt
+        provides the response.
+        """
         if self._task is not None:
             await asyncio.wait([self._task])
         if self._cancelled is not None or self._task is None:

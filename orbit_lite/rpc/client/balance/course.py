@@ -65,9 +65,10 @@ class Course(Attempts[PooledChannel]):
         self.plan.group.counts["retries"] += 1
 
     async def first_channel(self) -> PooledChannel:
-        """Pick the channel for the first attempt of a call that makes its further attempts itself.
+        """Pick an endpoint for a call's first attempt, and return the channel to it.
 
-        Raises ConnectError or DeadlineExceeded if no endpoint gets ready.
+        Use this for a call that runs its own retries, instead of letting this object run all attempts. Raises
+        ConnectError or DeadlineExceeded if no endpoint gets ready.
         """
         return await self.run(_itself, is_whole=False)
 

@@ -87,8 +87,8 @@ class EndpointGroup:
     def pick_now(self, now: float, tried: Container[Member] = ()) -> Member | None:
         """Pick an endpoint for a call without waiting, or return None if no endpoint is usable.
 
-        The endpoint may not be connected yet. Unless you get an endpoint that `is_ready`, pass the result to the
-        method `wait`, which waits for a ready endpoint.
+        The endpoint may not be connected yet, so check its `is_ready`. If that is False, or if the result is None, pass
+        the result to the method `wait`, which waits for a ready endpoint.
         """
         while self._unstarted:
             self._follow(self._unstarted.pop())
@@ -138,10 +138,14 @@ class EndpointGroup:
         return member
 
     def _is_pending(self, since: float) -> bool:
-        """Return whether an endpoint may still become ready, because a resolver or a dial has not finished.
+        """Return whether a call that waits for a ready endpoint has reason to keep waiting.
+
+        That is so while a resolver has neither answered nor failed yet. It is also so while an endpoint is being
+        dialled, or its first health report is outstanding.
 
         Args:
-            since: when the call began to wait. A dial does not count if its endpoint has failed after that time.
+            since: when the call began to wait. If an endpoint has failed after that time, the call does not wait for
+                another dial of that endpoint.
         """
         if any(source.found is None and not source.problem for source in self._sources):
             return True
@@ -216,7 +220,10 @@ class EndpointGroup:
             source.refresh()
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-        """Run a task until `close` or the end of the event loop, without the deadline of the present call."""
+        """Start `work` as a background task, which is cancelled at `close` or when the event loop ends.
+
+        The task does not inherit the deadline of the code that calls this method.
+        """
         return cancel_before_close(self._tasks.spawn(work, name))
 
     def states(self) -> Counter[str]:

@@ -58,7 +58,11 @@ async def hedge(hedges: Hedges, attempt: Callable[[int], Coroutine[Any, Any, T]]
 
 
 async def _wait_for_next(hedges: Hedges, deadline: float) -> bool:
-    """Wait until the next attempt is due, and return whether it begins."""
+    """Wait until the next attempt of a hedged call is due, and return whether the caller should start it.
+
+    Return False at once if no attempt is due before `deadline`. Return False after the wait if `hedges` then refuses
+    the attempt, for example because the retry budget is used up.
+    """
     if hedges.next_at >= deadline:
         return False
     await asyncio.sleep(hedges.next_at - monotonic())

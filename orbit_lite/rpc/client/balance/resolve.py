@@ -40,7 +40,12 @@ AFTER_FAILURE = Backoff(0.2, 10.0)
 
 
 class Address(NamedTuple):
-    """An endpoint, or a `dns:///` name, with its zone."""
+    """The address of servers for a balanced channel, together with the availability zone that they are in.
+
+    Attributes:
+        url: one server's address, or a `dns:///` name that may resolve to several servers.
+        zone: the name of the zone, or None if it is unknown.
+    """
 
     url: str | Endpoint
     zone: str | None = None

@@ -123,12 +123,14 @@ _NO_RULES = MethodRules()
 
 
 class ServiceConfig(NamedTuple):
-    """The values of a gRPC service config.
+    """The parsed contents of a gRPC service config.
 
     Attributes:
-        methods: the rules by `/service/method`, by `/service/`, or by "" for all other methods.
-        throttling: the size of the retry budget, and the tokens that a success returns to it.
-        health_service: the service whose health is watched. None turns health checks off.
+        methods: the rules for calls. A key is `/service/method` for one method, `/service/` for the other methods of
+            that service, or "" for all remaining methods.
+        throttling: two numbers for the retry budget, which is a token bucket: how many tokens the bucket holds, and
+            how many tokens each successful call adds to it.
+        health_service: the service name to use in gRPC health checks. None turns health checks off.
     """
 
     balancing: Balancing | None = None
