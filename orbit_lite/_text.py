@@ -36,7 +36,8 @@ def _encoding(start: bytes) -> str | None:
 def as_utf8(pieces: Iterator[bytes]) -> Iterator[bytes]:
     """Convert a file to UTF-8 piece by piece, for files that are too large for `decode`.
 
-    Without the byte order mark of UTF-16 or UTF-32, the pieces pass unchecked. Raises ValueError, as `decode` does.
+    A file that begins with the byte order mark of UTF-16 or UTF-32 is converted, and raises ValueError if it is not
+    valid in that encoding. Any other file is assumed to be UTF-8, and is yielded unchanged without a check.
     """
     first = next(pieces, b"")
     if (wide := _encoding(first)) is None:

@@ -68,7 +68,10 @@ class Redial:
         self.failures += 1
 
     def opened(self, now: float, draw: float) -> float:
-        """Return the time until which a newly opened connection must stay open to count as a successful dial."""
+        """Return the time until which a connection that has just opened must stay open to count as a success.
+
+        Pass that time to `ended` when the connection closes.
+        """
         return now + self._backoff.after(self.failures + 1, draw)
 
     def lasted(self) -> None:

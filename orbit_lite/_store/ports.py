@@ -19,9 +19,10 @@ _Answer = TypeVar("_Answer")
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """How many records, scheduled calls and parked calls a store has.
+    """The numbers of records and of scheduled calls in a store.
 
     Attributes:
+        parked: How many scheduled calls are no longer retried.
         next_ms: When the next scheduled call is due, or None if there is none.
     """
 
@@ -32,7 +33,10 @@ class Counts:
 
 
 class Store(Protocol):
-    """Holds the records that a journal's entries change. Coroutines may raise OrbitError."""
+    """The interface of a storage backend for actors' records, as a journal (a node's writer of log entries) uses it.
+
+    The records change when those log entries are applied. Each async method may raise OrbitError.
+    """
 
     #: Called after an entry that has scheduled or changed calls.
     on_recorded: Callable[[], None] | None
@@ -45,10 +49,16 @@ class Store(Protocol):
 
     @property
     def applied_index(self) -> int:
-        """The index of the last entry that this node knows to be applied. It may lag; see `Records.index`."""
+        """The index of the last log entry that this node knows to be applied.
+
+        It may be lower than the log's latest index. `Records.index` explains why that is safe.
+        """
 
     def listen(self, listener: Callable[[TransactionEnd], None], wanted: Collection[str]) -> None:
-        """Call `listener` when a transaction whose id is in `wanted` ends; see `Records.on_transaction`."""
+        """Register `listener`, to be called when a transaction whose id is in `wanted` commits or aborts.
+
+        `Records.on_transaction` has the details.
+        """
 
     def is_alive(self, actor: str, epoch: int) -> bool:
         """Return whether the activation with this epoch is the actor's latest, as far as this node knows."""
@@ -63,9 +73,10 @@ class Store(Protocol):
         """Run a query function on the records. It may run several times, and must change nothing."""
 
     async def _claimed_record(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's record for the activation that this node's claim has just begun.
+        """Return the record of an actor that this node has just claimed (taken over in order to activate it).
 
-        Return None if that activation is known to have ended.
+        The claim has begun a new activation, whose number is `epoch`. Return None if that activation is known to have
+        ended already.
         """
 
     async def _pages(self, questions: Sequence[Question]) -> Sequence[Page]:

@@ -60,7 +60,10 @@ class PreparedState:
 
 
 def prepared_state(record: bytes | None) -> PreparedState | None:
-    """Decode the record of an actor that a two-phase commit has prepared. Return None for any other record."""
+    """Decode the saved state of an actor that waits for the outcome of a two-phase commit.
+
+    Return None if `record` is an ordinary state, or None.
+    """
     if record is None or not record.startswith(_PREFIX):
         return None
     try:
@@ -110,12 +113,12 @@ def prepare(change: Change, transaction: str, before: bytes, keys_before: Sequen
 
 
 def committed(actor: AddressableReference, claimed: Life, prepared: PreparedState, parts: Sequence[bytes]) -> Change:
-    """Return the change that applies the effects which a two-phase commit has prepared in an actor.
+    """Return the change that commits an actor's part of a two-phase commit, by applying what `prepare` has saved.
 
     Args:
         claimed: The actor's record, with its current epoch and version.
-        parts: The values of the extra rows in which `prepare` has saved the effects on rows, scheduled calls and
-            indexes.
+        parts: The pending changes to the actor's rows, scheduled calls and index keys. `prepare` has encoded them, and
+            saved them in pieces in temporary rows. These are the values of those rows.
     """
     if len(parts) != prepared.parts:
         raise StorageError(f"a prepared actor has {len(parts)} of the {prepared.parts} parts of its change")
@@ -134,9 +137,10 @@ def aborted(actor: AddressableReference, claimed: Life, prepared: PreparedState)
 
 
 def _pack(change: Change) -> bytes:
-    """Encode a change's rows, scheduled calls and index keys as JSON, to be saved until its transaction commits.
+    """Encode the rows, scheduled calls and index keys of a change as JSON.
 
-    The store does not check these index keys again at the commit.
+    A two-phase commit saves this JSON when it prepares the actor, and applies it when it commits. The index keys are
+    checked only when the actor is prepared, and not again at the commit.
     """
     spaces = [
         [name, list(space.rows.items()), space.is_cleared, space.floor, space.header]
@@ -148,9 +152,10 @@ def _pack(change: Change) -> bytes:
 
 
 def _unpack(data: bytes, change: Change) -> Change:
-    """Return `change` with the rows, scheduled calls and index keys that `_pack` has encoded in `data`.
+    """Decode the result of `_pack`, and return a copy of `change` with those rows, scheduled calls and index keys.
 
-    The returned change also deletes the extra rows in which `data` was saved until the commit.
+    While the two-phase commit was open, `data` was stored in temporary rows of the actor. The returned change also
+    deletes those rows.
     """
     packed, calls, cancelled, keys = json.loads(data)
     spaces = {

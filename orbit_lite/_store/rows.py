@@ -97,8 +97,8 @@ class Rows:
         """Apply the part of a change that writes or deletes its actor's rows.
 
         Args:
-            epoch: The actor's epoch. A change that creates its actor has only the placeholder UNCLAIMED as its own
-                epoch.
+            epoch: The number of the actor's activation. It is passed separately because `change.epoch` is only a
+                placeholder (UNCLAIMED) if the change creates the actor.
         """
         recent = self._layers.recent
         earlier = recent.spaces.get(change.stored_actor) or (self.spaces(change.stored_actor) if change.read else {})

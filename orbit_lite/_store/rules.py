@@ -99,9 +99,10 @@ def _refused(reason: str) -> lite.RefusedCommit:
 
 
 def _parts_of(author: str) -> StoredSpace:
-    """Return the row space (group of rows) that collects the parts of a large commit from the journal `author`.
+    """Return the row space (group of rows) in which the parts of a large commit are stored until all have arrived.
 
-    The space's id is longer than the ids of actors' spaces, so they never collide.
+    A commit that is too large for one log entry is sent in several. Each sender, named by `author`, has its own space.
+    The space's id is longer than the ids of actors' spaces, so it cannot collide with them.
     """
     return NO_SPACE._replace(id=f"the parts of a commit by {author}".encode())
 
@@ -198,10 +199,12 @@ class RecordsState(Layers):
         return list(found.values())
 
     def calls_after(self, position: tuple[int, int], limit: int) -> tuple[list[StoredCall], tuple[int, int] | None]:
-        """Return a page of about `limit` scheduled calls, and the position of the next page, or None after the last.
+        """Return a page of about `limit` scheduled calls, and the `position` for the next page (None if there is none).
+
+        Pages follow the order of the pair (time of the call's next attempt, the call's number).
 
         Args:
-            position: The (time of the next attempt, number) after which the page begins. The time is above 0.
+            position: The page has only calls that come after this pair. Its time must be greater than 0.
         """
         written = self.tables.calls_after(position, limit)
         end = (written[-1][1].at_ms, written[-1][1].number) if len(written) == limit else None
@@ -317,7 +320,10 @@ class RecordsState(Layers):
     # ------------------------------------------------------------ commits
 
     def _keep_part(self, author: str, position: int, part: bytes) -> None:
-        """Store one part of a large commit, unless the part before it is missing."""
+        """Store one part of a commit that is too large for a single log entry.
+
+        Part 0 discards any parts that `author` has sent before. A later part is ignored if its predecessor is missing.
+        """
         space = _parts_of(author)
         if not position:
             self._take_parts(author)
@@ -440,7 +446,7 @@ class RecordsState(Layers):
         self.recent.size += len(state or b"")
 
     def life(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's record for the activation with this epoch, or None if the actor has another epoch."""
+        """Return the actor's record, or None unless `epoch` is the number of the actor's latest activation."""
         record = self.record(actor)
         if record is None or record[0] != epoch:
             return None

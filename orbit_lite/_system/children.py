@@ -56,9 +56,10 @@ class Child:
                 self._group.kill()
 
     def stop_blocking(self) -> None:
-        """Make `reader` non-blocking after `kill`, so that it returns only buffered data.
+        """Make the pipe from the child (`reader`) non-blocking. Call this after `kill`.
 
-        Raises ValueError after `close`.
+        Reads then return the data that is left in the pipe, and do not wait for more. Raises ValueError if `close` has
+        been called.
         """
         if sys.platform != "win32":  # there the pipe ends, because no process escapes its job object
             os.set_blocking(self.reader.fileno(), False)

@@ -174,5 +174,8 @@ else:
 
 
 def mode_allows(about: os.stat_result, permissions: int) -> bool:
-    """Return whether a regular file's mode has any of these bits. False on Windows, whose modes are made up."""
+    """Return whether a `stat` result describes a regular file that has any of these permission bits.
+
+    The result is always False on Windows, where `st_mode` does not reflect the real permissions.
+    """
     return not IS_WINDOWS and stat.S_ISREG(about.st_mode) and bool(about.st_mode & permissions)

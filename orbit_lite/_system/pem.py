@@ -54,7 +54,10 @@ def _derive(password: bytes, salt: bytes) -> bytes:
 
 
 def encrypt_cbc(key: bytes, vector: bytes, plain: bytes) -> bytes:
-    """Return the data, padded as in PKCS #7 and encrypted with a key of 32 bytes."""
+    """Pad `plain` as in PKCS #7, encrypt it with AES-256 in CBC mode, and return the ciphertext.
+
+    `key` has 32 bytes, and `vector` is the initialisation vector.
+    """
     missing = _BLOCK_BYTES - len(plain) % _BLOCK_BYTES
     padded = plain + bytes([missing]) * missing
     round_keys = _expand(key)

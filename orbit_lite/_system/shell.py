@@ -46,9 +46,10 @@ def _in_quotes(text: str) -> str:
 
 
 def drop_unread_output() -> bool:
-    """On Windows, return whether stdout is a pipe whose reader has left. If so, discard all further output.
+    """Detect a broken stdout pipe on Windows. If it is broken, redirect stdout to the null device and return True.
 
-    Other systems raise BrokenPipeError then, which click handles. Windows reports an invalid argument.
+    Windows reports a write to a broken pipe as EINVAL. Other systems raise BrokenPipeError, which click handles
+    itself, so there this function returns False.
     """
     try:
         sys.stdout.flush()

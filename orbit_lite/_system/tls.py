@@ -59,7 +59,10 @@ def load_key(context: ssl.SSLContext, chain: bytes, key: bytes) -> None:
 
 @contextmanager
 def _piped(data: bytes) -> Iterator[str | None]:
-    """Yield the path of a pipe with the data; None if pipes have no paths here, or too little room."""
+    """Write the data into a new pipe, and yield a path under /dev/fd from which it can be read.
+
+    Yield None if this system has no such paths, or if the data does not fit into the pipe's buffer.
+    """
     if IS_WINDOWS or not os.path.isdir("/dev/fd"):
         yield None
         return

@@ -137,9 +137,9 @@ class Conductor:
         timeout: float,
         own: CommitOwn | None,
     ) -> None:
-        """Run a two-phase commit as its coordinator, and return once the decision is to commit.
+        """Coordinate a two-phase commit. Return as soon as it is decided that the transaction commits; raise otherwise.
 
-        `TwoPhaseCommit.commit` describes `timeout`, `own` and the errors.
+        The arguments `timeout` and `own`, and the exceptions, are the same as in `TwoPhaseCommit.commit`.
         """
         if len(self._runs) >= MAX_RUNS:
             raise OverloadedError(f"{MAX_RUNS} transactions are under way on this node")
@@ -350,10 +350,11 @@ class Conductor:
     # ------------------------------------------------------------ the marker of own changes
 
     async def _claim(self, marker: AddressableReference) -> Life:
-        """Begin a new epoch of a transaction's marker record, and return the record.
+        """Give a transaction's marker record a new epoch, which fences off pending writes to it. Return the record.
 
-        The transaction has committed if that record was written. A write that is still in flight has the old epoch, and
-        so fails from now on. The returned record therefore shows the final outcome.
+        The marker is a record that is written atomically with the transaction's changes. So the transaction has
+        committed if the marker was written. A write that is still in flight has the old epoch, and will now be refused.
+        The returned record therefore shows the final outcome.
         """
         records = self._records_or_fail()
         return await insist(lambda: records.claim(marker))

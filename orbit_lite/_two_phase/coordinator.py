@@ -80,7 +80,7 @@ class Coordinator:
     """
 
     def __init__(self, participants: Iterable[AddressableReference], state: StateType = StateType.PREPARING) -> None:
-        """Begin in `state`, with an answer due from every participant."""
+        """Start in `state`. At first, no participant counts as having answered."""
         self.participants = frozenset(participants)
         self.state = state
         self.reason = ""

@@ -149,7 +149,8 @@ class TwoPhaseCommit:
     async def _tell(self, transaction: TransactionId, target: AddressableReference, sender: NodeId) -> None:
         """Answer a participant that asks for a transaction's outcome.
 
-        This first catches up with the log, because a transaction without a log entry counts as aborted.
+        This node first catches up with the log. A transaction that is not in the log counts as aborted, so a node that
+        lags behind could otherwise report an abort for a transaction that has committed.
         """
         await self._log.read()
         if (state := self.machine.answer(transaction, self.node_id)) is None:
@@ -263,7 +264,8 @@ class TwoPhaseCommit:
 def _refuse_namesakes(participants: Iterable[AddressableReference]) -> None:
     """Raise TransactionAborted if two participants of one type have keys with the same text, such as 7 and "7".
 
-    Their votes, and their parts of the transaction, would have the same name.
+    Votes and prepared changes identify their participant by its type and the text of its key. So the two participants
+    could not be told apart.
     """
     names = set()
     for participant in participants:

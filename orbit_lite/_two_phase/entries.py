@@ -21,8 +21,8 @@ class Begin:
     """The log entry by which a coordinator of this cluster begins a transaction.
 
     Attributes:
-        marker: Names a record that exists only for this transaction. It is written atomically with the transaction's
-            changes to this cluster's actors, and the transaction has committed if it was written. None if the
+        marker: The name of a record that shows whether the transaction has committed. The record is written atomically
+            with the transaction's changes to this cluster's actors, and has no other use. The attribute is None if the
             transaction changes no actors of this cluster.
     """
 
@@ -53,10 +53,11 @@ class End:
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """The log entry by which a participant of this cluster joins a transaction. From now on it may vote YES.
+    """The log entry by which a participant of this cluster joins a transaction. It must precede a YES vote.
 
     Attributes:
-        attempt: A random id, by which a node recognises its own entry.
+        attempt: A random id. Several nodes may write a `Hold` for the same participant, and only the first counts. The
+            id tells a node whether its own entry was the first.
         since: When the participant joined, in Unix milliseconds.
     """
 

@@ -47,11 +47,12 @@ _LOOK, _LONGEST_LOOK = 0.05, 1.0
 class HoldingJournal(Journal):
     """A journal that delays the activation of an actor while the actor waits for the outcome of a two-phase commit.
 
+    The record of such an actor names the transaction. The progress of the transaction is kept in a replicated log.
+
     Args:
-        is_in_doubt: Takes the transaction name that is saved in such an actor's record. Returns whether the log of
-            two-phase commits still lists the actor as waiting.
-        catch_up: Waits until this node is up to date with that log. Pass None if the journal writes to the same log:
-            then activating an actor already brings the node up to date.
+        is_in_doubt: Takes the transaction's name. Returns whether the actor is still waiting, according to that log.
+        catch_up: Waits until this node is up to date with that log. Pass None if actors' records are written to the
+            same log. Activating an actor then writes to that log, which already brings the node up to date.
     """
 
     def __init__(
@@ -82,7 +83,10 @@ class HoldingJournal(Journal):
             await self._wait(actor, claimed, prepared.transaction)
 
     async def _wait(self, actor: AddressableReference, claimed: Life, transaction: str) -> None:
-        """Wait until the actor's two-phase commit has ended, or the actor's record has a new version."""
+        """Wait until the actor no longer awaits the outcome of the two-phase commit `transaction`.
+
+        Also return if the actor's stored record no longer has the version of `claimed`, which was read earlier.
+        """
         name, pause = actor_to_text(actor), _LOOK
         while self._is_in_doubt(transaction):
             record = await self._store.read(lambda state: state.record(name))
@@ -104,7 +108,10 @@ class HoldingJournal(Journal):
     async def _end(
         self, actor: AddressableReference, claimed: Life, prepared: PreparedState, name: str = "", *, is_commit: bool
     ) -> bool:
-        """Commit or abort a prepared actor's changes. Return False if somebody has claimed the actor meanwhile."""
+        """Commit or abort the changes that an actor has prepared in a two-phase commit, and return True.
+
+        Return False if the write is refused, because a newer activation of the actor has begun since `claimed`.
+        """
         try:
             if is_commit:
                 change = committed(
@@ -172,7 +179,8 @@ def connect_two_phase(
 ) -> TwoPhaseCommit:
     """Create a node's `TwoPhaseCommit`, and connect it to the node's actors.
 
-    The actors can then take part in outside transactions, and their own transactions can have outside participants.
+    The actors can then take part in transactions that are coordinated outside this cluster. And the actors' own
+    transactions can include participants outside this cluster, such as a database.
     """
 
     def is_alive(node_id: NodeId) -> bool:
@@ -184,9 +192,10 @@ def connect_two_phase(
         return ActorResource(actor, actors, records) if is_hosted else None
 
     async def check(transaction: TransactionId) -> None:
-        """Raise OrbitError if the coordinator is unknown, or is a member that has not begun this transaction.
+        """Raise OrbitError if the transaction's coordinator could never tell a participant the outcome.
 
-        An actor that prepared for such a transaction would wait forever for the outcome.
+        That is so if the coordinator's node is unknown. It is also so if that node belongs to this cluster, but the log
+        does not list the transaction as begun. An actor that prepared for such a transaction would wait forever.
         """
         coordinator = transaction.coordinator
         await directory.resolve_node(coordinator)
@@ -196,11 +205,12 @@ def connect_two_phase(
                 raise ClusterError(f"{coordinator} has begun no transaction {quote(transaction.id)}")
 
     def agreed_actor(actor: AddressableReference) -> AddressableReference:
-        """Return `actor`, but with its key as a string if that is needed for members that still run an old release.
+        """Return `actor`, with its key converted to a string if an old release in the cluster requires that.
 
         Releases up to 0.4.0 read each key in a two-phase commit as a string. Suppose that this node prepares the actor
-        with the integer key 7, and the Prepare message is resent to such a member. That member would also prepare the
-        actor "7". Its state machine would then fail when both actors finish the transaction.
+        with the integer key 7, and the Prepare message is then resent to a node with such a release. That node would
+        prepare a second actor, with the string key "7". The old node's state machine would then fail when both actors
+        finish the transaction.
         """
         if isinstance(actor.key, StringKey) or actors.registry._declared_kind(actor.addressable_type) is not None:
             return actor

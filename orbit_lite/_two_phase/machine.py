@@ -106,12 +106,10 @@ class DecisionMachine:
         return [hold for member in members if (hold := self._held.get((transaction, member))) is not None]
 
     def namesake(self, transaction: str, participant: AddressableReference) -> AddressableReference | None:
-        """Find the participant of a transaction that equals `participant` if keys are compared as text, like 7 and "7".
+        """Return the participant of a transaction that has the same actor type and key text as `participant`.
 
-        Return None if there is none. If there are several, prefer one that still waits for the outcome.
-
-        Args:
-            participant: An actor whose key's text could stand for more than one kind of key.
+        Keys of different kinds can have the same text, such as the integer 7 and the string "7". If several
+        participants match, prefer one that still waits for the outcome. If none matches, return None.
         """
         text = str(participant.key)
         found = None
@@ -164,12 +162,12 @@ class DecisionMachine:
     def answer(self, transaction: TransactionId, node_id: NodeId) -> StateType | None:
         """Return the state to report to a participant that asks for the outcome; None if this cluster cannot know it.
 
-        If the transaction's coordinator belongs to this cluster, but the log has no record that the transaction began,
-        the answer is ABORTED. No participant may commit such a transaction. So that is the answer even if participants
-        in this cluster have prepared for it.
+        A coordinator logs the beginning of each transaction. So if the coordinator belongs to this cluster, and the log
+        does not show that the transaction began, no participant may commit it. The answer is then ABORTED, even if
+        participants in this cluster have prepared for the transaction.
 
         Args:
-            node_id: The node that is asked.
+            node_id: The node that received the question.
         """
         known = self.state(transaction.id)
         if known is not None and known[0] is not StateType.PREPARED:
@@ -181,10 +179,10 @@ class DecisionMachine:
     # ------------------------------------------------------------ updates
 
     def apply(self, index: int, data: bytes) -> bytes:
-        """Apply a log entry, and return the encoded entry that is now in effect. It never raises.
+        """Apply a log entry, and return the reply, which is itself an encoded entry. This never raises.
 
-        That is the given entry, or a conflicting entry that was applied first, such as the opposite decision. If the
-        given entry is refused, it is a `Refused`.
+        Usually the reply is the given entry. If a conflicting entry was applied earlier, such as the opposite decision,
+        the reply is that earlier entry. If the given entry is refused, the reply is a `Refused`.
         """
         try:
             entry = decode(data)

@@ -172,7 +172,11 @@ class Participants:
         return resource
 
     async def _carry_out(self, order: Order, task: _Task) -> None:
-        """Carry out an order after the participant's earlier orders. It continues even if the caller is cancelled."""
+        """Carry out a coordinator's order (prepare, commit or abort) for one participant.
+
+        This first waits until the participant has finished any earlier order in the same transaction. Once the work
+        has begun, it continues even if the caller is cancelled.
+        """
         branch = task.name
         while (running := self._working.get(branch)) is not None:
             await asyncio.wait([running])
@@ -200,11 +204,12 @@ class Participants:
         await self._follow(state, order, task)
 
     async def _keep_participant(self, task: _Task) -> None:
-        """Set `task.participant` to the actor that received the earlier orders of the same transaction.
+        """Set `task.participant` so that all of a transaction's messages for one key reach the same actor.
 
-        A coordinator's orders (prepare, commit, abort) name an actor's key as text. So "7" may mean the integer or the
-        string, which are different actors. The meaning can change while a transaction is open: when either cluster is
-        upgraded, or when the actor type begins to declare its kind of key.
+        A coordinator's messages (prepare, commit, abort) name an actor's key as text. So "7" may mean the integer or
+        the string, which are different actors. How this node reads the text can change while a transaction is open:
+        after an upgrade of this cluster or the coordinator's, or when the actor type begins to declare its kind of key.
+        So this method chooses the actor that received the earlier messages, if there is one.
         """
         machine = self.ledger.machine
         transaction = task.transaction.id
@@ -228,8 +233,10 @@ class Participants:
     async def _do(self, duty: Duty, state: BranchState, task: _Task) -> tuple[BranchState, Order] | None:
         """Perform one of the steps that carry out a coordinator's order (prepare, commit or abort).
 
-        Return None if the caller is to go on with the next step. Otherwise return a new (state, order). The caller must
-        then drop the remaining steps, and perform the steps for that pair instead.
+        Returns:
+            None if the caller should go on with the next step. If this step has changed what must be done, as when
+            preparing fails, it returns the participant's new state and a new order. The caller must then abandon the
+            remaining steps, and carry out the new order from that state.
         """
         branch = task.transaction.id, task.participant
         match duty:
@@ -297,9 +304,10 @@ class Participants:
         await self._answer(task, Vote(task.transaction, task.participant, TransactionVote(vote, reason)))
 
     async def _answer(self, task: _Task, answer: Vote | Acknowledge) -> None:
-        """Send a vote or acknowledgement to the coordinator.
+        """Send a vote or acknowledgement to the node that began the transaction as its coordinator.
 
-        If that fails, send it to the node that gave the order, which may have taken over from the coordinator.
+        If that fails, send the answer to the node from which the request to prepare, commit or abort came. That node
+        may have taken over as the coordinator.
         """
         target = coordinator_of(task.transaction)
         try:

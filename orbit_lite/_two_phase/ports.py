@@ -28,7 +28,10 @@ class Resource(Protocol):
         ...
 
     async def commit(self, transaction: str) -> None:
-        """Make the changes visible. If the transaction is unknown, it was committed before."""
+        """Make the effects that `prepare` has saved visible.
+
+        If the resource does not know the transaction, an earlier call has already committed it. Do nothing then.
+        """
         ...
 
     async def abort(self, transaction: str) -> None:

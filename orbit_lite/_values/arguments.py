@@ -124,10 +124,10 @@ def unwrap_arguments(values: list[Json]) -> list[Json]:
 
 
 def _unwrap(wrapper: dict[str, Any]) -> tuple[Any, object]:
-    """Unwrap an argument from its `{"value": …, "type_name": …}` object.
+    """Unwrap an argument from its `{"value": …, "type_name": …}` object, and return the pair (value, names).
 
-    Return the value, with its notes (details such as a time zone) attached, and the names of all the call's arguments.
-    The names are None if this wrapper does not carry them.
+    The text in `type_name` may carry two extras. Notes (details that JSON lacks, such as a time zone) are attached to
+    the returned value. A list of the names of all the call's arguments is returned as `names`, which is otherwise None.
     """
     if not wrapper["type_name"].startswith((_NOTES, _NUMBER_NOTES)):
         return wrapper["value"], None
@@ -227,9 +227,10 @@ def _render(args: Sequence[Json], names: Names, wrapped: bool) -> str:
 
 
 def with_stamps(args: Sequence[Json], stamps: Sequence[str], names: Names = ()) -> str:
-    """Return arguments as JSON text, each with its stamp (which classes wrote it) attached as a note.
+    """Return a call's arguments as JSON text, with a stamp embedded in each argument.
 
-    An empty stamp removes the stamp that the argument has.
+    A stamp records which classes wrote a value. `stamps` has one for each argument, in the same order. An empty string
+    there removes any stamp that the argument already has.
     """
     values = list(args)
     for position, (arg, stamp) in enumerate(zip(args, stamps, strict=False)):
@@ -240,11 +241,13 @@ def with_stamps(args: Sequence[Json], stamps: Sequence[str], names: Names = ()) 
 
 
 def split_stamps(text: str) -> tuple[str, list[str]]:
-    """Split the text of saved arguments into the text that users see, and the arguments' stamps.
+    """Split the JSON text of saved arguments into the text that users see, and the arguments' stamps.
+
+    A stamp records which classes wrote a value.
 
     Returns:
-        The text, and a list with a stamp for each argument. The list is empty if no argument has a stamp. The text has
-        no argument names, but it ends with an object of the keyword arguments if there are any.
+        A pair. Its first item is a JSON array of the positional arguments, followed by one object with the keyword
+        arguments if there are any. Its second item lists each argument's stamp, or is empty if no argument has one.
     """
     args = parse_arguments(text) if _NOTES in text else []
     stamps = [note_of(arg).get("stamp", "") for arg in args]
@@ -308,9 +311,12 @@ def _simple_texts(values: Sequence[object]) -> list[str] | None:
 
 
 def json_copy(value: object, name: str, depth: int = MAX_DEPTH) -> Json:
-    """Return a deep copy, so that a call within a node passes the same as a call between nodes.
+    """Check that a value is JSON, and return a deep copy of it. Tuples become lists.
 
-    Tuples become lists, as in JSON. Raises SerializationError for any other value; the message begins with `name`.
+    With the copy, a call within one node delivers the same value as a call that is serialized for another node.
+
+    Raises:
+        SerializationError: The value is not JSON. The message begins with `name`.
     """
     if value is None or (type(value) is int and _LOW < value < _HIGH) or isinstance(value, bool):
         return value

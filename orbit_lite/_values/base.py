@@ -168,9 +168,10 @@ class Trial(NamedTuple):
 
     @classmethod
     def of(cls, load: Load, value: Any, run: Run) -> Trial:
-        """Try to read a JSON value with `load`, and return the `Trial` with the result or the error.
+        """Try to read a JSON value with `load`, and return a `Trial` that holds the result or the error.
 
-        The outcome is cached, because nested trials would otherwise take exponential time.
+        The `Trial` is cached in `run`. In nested unions, each level tries several ways to read the same inner values,
+        so without the cache the time would grow exponentially with the depth.
         """
         if (key := (load, id(value))) not in run.trials:
             own = copy(run)

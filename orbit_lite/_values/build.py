@@ -58,10 +58,10 @@ def conversion_of(annotation: Any, kind: Literal["value", "item", "state"] = "va
     """Build the functions that convert the values of an annotation to JSON and back.
 
     Args:
-        kind: What is saved: an actor's "state", an "item" of a collection, or any other "value". This decides what goes
-            into the stamp, the record of which classes wrote a value. States and items store their number of upgrades
-            elsewhere, so their stamps omit it. A state's stamp also omits the state's own type, which would only matter
-            if that type could become a member of a union.
+        kind: What is saved: an actor's "state", an "item" of a collection, or any other "value". This affects only the
+            stamp, a text saved beside the value that records its types and how many upgrade functions it has had.
+            States and items save the number of upgrades elsewhere, so their stamps omit it. A state's stamp also omits
+            the state's own class. The class would be needed only to pick a member of a union, and a state is no union.
 
     Raises:
         ConfigurationError: JSON cannot carry the annotation's values.
@@ -138,11 +138,11 @@ class Builder:
         owners: The upgrade functions of each class that was found.
         is_exact: The quick type check from `plain_of` is enough to validate a value.
         field: The name of the field whose converter is being built.
-        words: A short hash of each field and its type, mapped to the field's nesting depth. These hashes make up the
-            stamp, the record of which classes wrote a value.
-        tagged: The hashes in `words` whose values are written with a tag, as in `{"Order": …}`, since they are in a
-            union.
-        is_mixed: Some union has members with such a tag and members without.
+        words: Has a short hash for each pair of a field and its type, and maps the hash to the field's nesting depth.
+            These hashes make up the stamp, the record of which classes wrote a value.
+        tagged: The hashes of the types that are written with a tag (their name), as in `{"Order": …}`. The tag tells
+            the members of a union apart.
+        is_mixed: Some union has both members that are written with a tag, and members that are written without one.
     """
 
     def __init__(self, *, is_adapting: bool = False) -> None:
@@ -184,10 +184,11 @@ class Builder:
 
     @contextmanager
     def inside(self, field: str, *, is_pydantic: bool = False) -> Iterator[None]:
-        """Make `field` the current field while the block builds its converter.
+        """Set `self.field` to the name of the field whose converter the `with` block builds, and restore it afterwards.
 
         Args:
-            is_pydantic: The field belongs to a pydantic class, so pydantic converts the recursive aliases in it.
+            is_pydantic: Whether the field belongs to a pydantic class. If so, any recursive type alias in the field's
+                annotation is left to pydantic to convert.
         """
         before = self.field, self._depth, self._is_pydantic
         self.field, self._depth, self._is_pydantic = field, self._depth + 1, self._is_pydantic or is_pydantic
@@ -236,7 +237,11 @@ class Builder:
         return of_union(annotation, members, self.build, default, self.field if self.is_adapting else None)
 
     def _once(self, annotation: Any, origin: Any, make: Callable[[], Converter]) -> Converter:
-        """Return the converter of a class or alias that may contain itself. Call `make` only if none is known yet."""
+        """Return the converter of a class or type alias, and call `make` to build it only the first time.
+
+        A recursive type asks for its own converter while `make` is still running. It gets a stand-in that forwards to
+        the finished converter.
+        """
         for known, found in reversed(self._named):
             if known == annotation or refers_to(annotation, known):
                 return found[0] if found else _recursive(found, origin if isinstance(origin, type) else None)

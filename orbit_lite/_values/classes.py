@@ -133,10 +133,10 @@ def refusal(error: Exception, fields: Sequence[Field]) -> Misfit:
 
 
 def check_excused(error: Exception, cls: type, fields: Sequence[Field], loaded: Container[str], run: Run) -> None:
-    """Raise a Misfit for an exception from a class's constructor, unless the exception may be ignored.
+    """Handle an exception from a class's constructor: return if it may be ignored, and raise Misfit otherwise.
 
-    Any exception is ignored if `run.is_forced`. Otherwise only pydantic's errors about field constraints can be
-    ignored, and only for a value that was saved earlier: the class may have gained the constraint since.
+    If `run.is_forced` is set, any exception is ignored. Otherwise, only pydantic's errors about a field's constraint
+    can be ignored, and only if the value was saved earlier. The field may have gained the constraint after that save.
 
     Args:
         loaded: The names of the fields that the value has, and that fit their types.

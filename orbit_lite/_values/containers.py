@@ -50,11 +50,11 @@ def of_array(
     """Return the converter of a list, tuple, set or deque, which is written as a JSON array.
 
     Args:
-        origin: The class that values must have.
-        usual: The class that reading creates.
-        items: The one converter of all items, or a converter for each position if `is_fixed`.
+        origin: The class of which a value must be an instance.
+        usual: The class that loading normally creates.
+        items: If `is_fixed`, a converter for each position. Otherwise a single converter, which applies to all items.
         is_fixed: Whether the number of items is fixed, as in `tuple[int, str]`.
-        like: The field's default, which tells the bound of a deque.
+        like: The field's default value. A deque in a state gets its `maxlen`, unless the JSON records another.
     """
     as_is = frozenset() if is_fixed else items[0].as_is
     bound = like.maxlen if isinstance(like, deque) and usual is deque else None
@@ -183,8 +183,8 @@ def _place(key: object) -> str:
 def _dump_key(keys: Converter, key: Any, run: Run, note: dict[str, Any]) -> str:
     """Convert a map's key to the string that JSON objects need as a key, such as "5" for the integer 5.
 
-    A string key is normally used as it is. But if it looks like the JSON of another possible key, it is put in quotes.
-    So in a `dict[int | str, …]`, the keys 5 and "5" stay distinct.
+    A string key is normally used as it is. But it gets an extra pair of quotes if it could be mistaken for a key of
+    another allowed type. In a `dict[int | str, …]`, the integer 5 becomes `5` and the string "5" becomes `"5"`.
     """
     if keys is ANY:
         if not isinstance(key, str):

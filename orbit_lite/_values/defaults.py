@@ -45,15 +45,15 @@ def is_constant(value: Any) -> bool:
 
 
 def has_constant_default(field: Field) -> bool:
-    """Return whether a field's default is the same in every run of the program. A field without a default counts."""
+    """Return True if a field's default is the same in every run of the program, or if the field has no default."""
     return is_constant(field.default) if field.factory is None else makes_constant(field.factory)
 
 
 def makes_constant(factory: Any) -> bool:
-    """Return whether a default factory always makes the same value.
+    """Return whether a default factory is certain to make the same value every time.
 
-    That holds for a builtin class, a message class, and a class with constant defaults that runs none of the user's
-    code.
+    Only a class can qualify, never a function. It must be a builtin class such as `list`, a message class, or a
+    dataclass-like class. The latter must have only constant defaults, and its constructor must run no user code.
     """
     if not isinstance(cls := get_origin(factory) or factory, type):
         return False
@@ -85,7 +85,10 @@ def computed_fields(cls: type) -> frozenset[str]:
 
 @lru_cache(256)
 def _assignments(module: Any) -> dict[tuple[str, str], list[ast.expr]]:
-    """Return the defaults in a module's source, by the names of class and field."""
+    """Parse a module's source, and return the expressions that its classes assign to annotated fields as defaults.
+
+    The keys of the result are (class name, field name).
+    """
     found = collections.defaultdict(list)
     with suppress(OSError, SyntaxError, TypeError):
         for cls in ast.walk(ast.parse(inspect.getsource(module))):
@@ -135,8 +138,8 @@ def _has_fields(cls: type) -> bool:
 def is_self_contained(factory: Any) -> bool:
     """Return whether a defaultdict's factory depends only on plain data, and not on things such as a clock or a file.
 
-    Code cannot be saved with an actor's state. For such a factory, one value that it makes is saved instead. A state
-    with any other factory is refused.
+    A factory is code, so it cannot be saved with an actor's state. If this function returns True, the factory is called
+    once, and its result is saved in its place. If it returns False, saving the state fails.
     """
     waiting, seen = [factory], set()
     for thing in waiting:

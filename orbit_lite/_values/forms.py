@@ -41,14 +41,15 @@ class Form:
 
     @property
     def is_known_by_type(self) -> bool:
-        """Whether checking a value's type is enough to validate it."""
+        """Whether a value's type alone shows that it fits the annotation, as for `int`, but not for `list[int]`."""
         return self.plain is not None and not self.plain.items
 
     def dump(self, value: object, name: str, *, is_argument: bool = False, keeps_notes: bool = False) -> Json:
-        """Return the value as JSON.
+        """Convert a call's argument or result to JSON.
 
         Raises:
-            SerializationError: The value would not be read back equal. The message begins with `name`.
+            SerializationError: The value cannot be converted, or loading the JSON would not give an equal value. The
+                message begins with `name`.
         """
         use, conversion = ARGUMENT if is_argument else RESULT, self.conversion
         run = Run(use)
@@ -73,13 +74,13 @@ class Form:
     def load(
         self, value: Json, name: str, *, is_argument: bool = False, stamp: str | None = None, is_new: bool = False
     ) -> Any:
-        """Convert JSON to a value.
+        """Convert JSON to a call's argument or result.
 
         Args:
-            stamp: For a saved value, the record of which classes wrote it. With a stamp, the value is refused if the
-                current class would misread it.
-            is_new: The JSON comes from a caller and is about to be saved. So it must fit the current class, not an
-                earlier one.
+            stamp: If the JSON was saved earlier, the record of which classes wrote it. This enables an extra check:
+                the JSON is refused if the current class would misread it, as after a field was renamed.
+            is_new: Whether the JSON has just come from a caller, and is about to be saved. Such JSON must fit the
+                current class. It is not adapted as if an earlier version of the class had written it.
 
         Raises:
             SerializationError: The JSON does not fit. The message begins with `name`.
@@ -110,8 +111,9 @@ class Form:
     def stamp_input(self, value: Json, stamp: str = "", *, is_argument: bool = False) -> str:
         """Return the stamp to save beside JSON that a caller has sent. A stamp records which classes wrote a value.
 
-        The caller may have used another class, or plain JSON. If the JSON does not fit the current class, return the
-        special stamp INPUT. It tells later readers that the mismatch was not caused by a change of the class.
+        The caller may have used another class, or plain JSON, so the JSON may not fit the current class. In that case,
+        return the special stamp INPUT. Code that loads the JSON later then knows that it was wrong from the start, and
+        does not blame a change of the class.
 
         Args:
             stamp: The stamp that the caller has sent, if any.

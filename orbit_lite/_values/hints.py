@@ -75,8 +75,8 @@ def _constraints(remarks: Iterable[Any]) -> Iterator[Any]:
 def of_constrained(field: str, annotation: Any, remarks: tuple[Any, ...], inner: Converter) -> Converter:
     """Wrap the converter `inner`, so that loading checks the constraints in `remarks`, such as `Gt(0)`.
 
-    If the conversion's flag `Run.is_checking` is set, a value with a new violation is refused. Otherwise the value is
-    accepted, and the violation is added to `Run.violations`.
+    By default, a value that violates a constraint is accepted, and the violation is added to `Run.violations`. If
+    `Run.is_checking` is set, such a value is refused, unless `Run.violations` already lists the same violation.
     """
     adapter = None
     if not remarks or any(type(remark).__name__ not in _TESTS for remark in remarks):
@@ -120,14 +120,15 @@ def problems_in(error: Exception) -> list[dict[str, Any]]:
 def new_problems(
     problems: Sequence[dict[str, Any]], cls: type, fields: Sequence[Field], loaded: Container[str], run: Run
 ) -> list[dict[str, Any]]:
-    """Return those of pydantic's validation errors for which a value must be refused.
+    """Filter pydantic's validation errors, and return the errors for which a value must be refused.
 
-    A value that was saved earlier may violate a constraint that a field has gained since. Such errors are left out, and
-    added to `run.violations`. If `run.is_checking`, they are left out only if `run.violations` already lists them.
-    `of_constrained` does the same for other classes.
+    A field may have gained a constraint after the value was saved. The old value must still load, so the error for that
+    constraint is tolerated: it is added to `run.violations` instead of being returned. But if `run.is_checking` is set,
+    an error is tolerated only if `run.violations` already lists it. `of_constrained` applies the same rule to classes
+    that do not use pydantic.
 
-    A field's validator counts as a constraint. A validator of the whole class does not, and neither does
-    `__post_init__`.
+    A field's validator counts as a constraint. Errors from a validator of the whole class, or from `__post_init__`, are
+    never tolerated.
 
     Args:
         loaded: The names of the fields that the value has, and that fit their types.
@@ -149,8 +150,8 @@ def new_problems(
 def run_after_validators(made: Any) -> None:
     """Run the model validators with `mode="after"` on a pydantic object. Their exceptions propagate.
 
-    This is needed for an object that was created despite an invalid field. pydantic skips those validators if a field
-    is invalid.
+    pydantic normally runs them itself, but it skips them if a field is invalid. Call this function for an object that
+    was then created anyway, without validation.
     """
     pydantic = sys.modules["pydantic"]
     for decorator in made.__pydantic_decorators__.model_validators.values():

@@ -224,10 +224,10 @@ class Method:
             raise InvocationFailed.of(self.name, self.owner, f"returned no JSON: {error.message}") from None
 
     def read_result(self, value: Json, stamp: str | None = None) -> Any:
-        """Convert JSON to the method's result.
+        """Convert the JSON of a call's result to the method's return type.
 
         Args:
-            stamp: The stamp of a saved result.
+            stamp: If the result was saved earlier, the record of which classes wrote it.
 
         Raises:
             SerializationError: The JSON does not fit the method's annotation.

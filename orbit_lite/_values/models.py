@@ -205,10 +205,12 @@ class _Model:
     def _despite(
         self, error: Exception, taken: dict[Any, Any], given: dict[str, Any], unset: set[str], run: Run
     ) -> Any:
-        """Create the model although pydantic has refused its fields, if a change of its class explains the refusal.
+        """Create the model despite pydantic's validation `error`, if the saved fields merely predate the current class.
+
+        For example, the class may have gained a constraint, or lost a field, since the value was saved.
 
         Raises:
-            Misfit: No change of the class explains the refusal.
+            Misfit: The error cannot be explained by such a change of the class.
         """
         forbidden = {problem["loc"] for problem in problems_in(error) if problem["type"] == "extra_forbidden"}
         allowed = {key: item for key, item in taken.items() if (key,) not in forbidden}
@@ -249,7 +251,10 @@ def _made_by(factory: Any) -> Any:
 
 
 def of_field(cls: Any, field: Field, annotation: Any, builder: Builder) -> Converter:
-    """Return the converter of a field of a pydantic model or dataclass. pydantic converts the types we do not know."""
+    """Return the converter of one field of a pydantic model or pydantic dataclass.
+
+    If orbit-lite has no converter for the field's type, the returned converter lets pydantic do the conversion.
+    """
     if config_of(cls).get("use_enum_values") and _names_enum(annotation):
         return _by_pydantic(annotation, {"use_enum_values": True})
     try:
@@ -292,9 +297,10 @@ def _by_pydantic(annotation: Any, config: dict[str, Any] | None) -> Converter:
 
 
 def of_special(cls: Any, builder: Builder) -> Converter | None:
-    """Return a converter for pydantic's secret and date types, or None for a type that pydantic writes without loss.
+    """Return a converter for one of pydantic's secret or date types, such as `SecretStr`. Return None for other types.
 
-    pydantic would write a secret as stars, and a time without its zone.
+    These types need our own converter, because pydantic's JSON loses information: it masks a secret with asterisks, and
+    omits a datetime's time zone.
     """
     if cls.__name__.endswith(("Datetime", "Date")):  # such as AwareDatetime; the model checks the condition
         return builder.build(date if cls.__name__.endswith("Date") else datetime)

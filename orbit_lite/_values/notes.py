@@ -61,7 +61,8 @@ def parts_of(value: Any, *, skip_plain: bool = False) -> Iterator[tuple[Path, An
     """Yield a JSON value and every value nested in it, each as (path, value).
 
     Args:
-        skip_plain: Whether to leave out nested scalars that have no note.
+        skip_plain: Whether to leave out nested scalars, unless they carry a note (an attached detail that JSON lacks,
+            such as a time zone).
     """
     skipped = _PLAIN if skip_plain else ()
     waiting: list[tuple[Path, Any]] = [((), value)]
@@ -78,7 +79,10 @@ def place_of(path: Path) -> str:
 
 
 def detach(value: Any) -> list[Any]:
-    """Collect the notes attached to the parts of a JSON value, as a JSON list of [note, paths] pairs."""
+    """Collect the notes in a JSON value. A note is a detail that JSON lacks, such as a time zone, attached to a part.
+
+    Return a list of pairs [note, paths], where the paths lead to all parts that carry this note.
+    """
     groups: dict[str, list[Any]] = {}
     for path, part in parts_of(value, skip_plain=True):
         if note := note_of(part):
@@ -87,7 +91,10 @@ def detach(value: Any) -> list[Any]:
 
 
 def attach(value: Any, notes: list[Any], run: Run) -> Any:
-    """Attach notes that `detach` has collected to the parts of a JSON value, and return the value."""
+    """Put notes (details that JSON lacks, such as a time zone) back on the parts of a JSON value, and return the value.
+
+    `notes` is a list of pairs [note, paths], as `detach` returns it.
+    """
     holder = [value]
     for note, paths in notes:
         if not isinstance(note, dict):
@@ -101,7 +108,10 @@ def attach(value: Any, notes: list[Any], run: Run) -> Any:
 
 
 def difference(one: Any, other: Any) -> list[str]:
-    """Return the places at which two JSON values, or their notes, differ."""
+    """Compare two JSON values, and return the paths at which they differ, such as `.items[3]`.
+
+    Equal parts also count as different if they carry different notes (details that JSON lacks, such as a time zone).
+    """
     if isinstance(one, dict) and isinstance(other, dict):
         pairs = [(name, one.get(name, ...), other.get(name, ...)) for name in one | other]
     elif isinstance(one, list) and isinstance(other, list) and len(one) == len(other):

@@ -91,11 +91,11 @@ class Constraints:
 
 @dataclass(frozen=True)
 class Named:
-    """A name in quotes, by which a recursive type alias refers to itself.
+    """A forward reference (a type's name in quotes), by which a recursive type alias refers to itself.
 
     Attributes:
         module: The module in which to look up the name.
-        prepare: The function `hints.prepared`, which normalizes the annotation that is found.
+        prepare: Normalizes the annotation that the name stands for. It is the function `hints.prepared`.
     """
 
     name: str

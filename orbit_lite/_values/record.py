@@ -52,8 +52,9 @@ def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
 
 
 def with_stamp(data: bytes, stamp: str) -> bytes:
-    """Hide a stamp (a record of which classes wrote the value) in the first object of this JSON text.
+    """Embed a stamp (a record of which classes wrote the value) in JSON text, so that `json.loads` ignores it.
 
+    The object's first key is duplicated, and the first of the two holds the stamp: `{"price":"$STAMP","price":"1.5"}`.
     If the stamp is empty, or the text does not begin with an object, return the text unchanged.
     """
     if not (stamp and (found := _FIRST_NAME.match(data))):
@@ -87,9 +88,11 @@ def _unwritable(fields: dict[str, Any]) -> str:
 
 
 def unpack(data: bytes, run: Run) -> tuple[dict[str, Any], int]:
-    """Decode a saved state: return its JSON fields with their notes, and the number of upgrades that it has had.
+    """Decode the bytes of a saved state. Return its fields as JSON, and how many upgrade functions it has had.
 
-    It also sets `run.stamp` and `run.is_verbatim`, which say how to read the fields.
+    Saved details that JSON lacks, such as time zones, are attached to the returned values. Two more saved facts go into
+    `run`: which classes wrote the state (`stamp`), and whether loaded objects must get exactly the saved values even if
+    their constructors change them (`is_verbatim`).
 
     Raises:
         Misfit: The bytes are not a state, or are damaged.

@@ -30,10 +30,10 @@ _Reader = Callable[[], Iterable[Any]]
 
 
 class Snapshot:
-    """References to all parts of a value at one moment, with which a later change is detected.
+    """Remembers which objects a value consists of, so that `matches` can later tell whether the value was modified.
 
     Attributes:
-        classes: The classes of all those parts.
+        classes: The classes of the value and of all objects nested in it.
     """
 
     __slots__ = ("_parts", "_root", "_shapes", "classes")
@@ -69,7 +69,10 @@ class Snapshot:
 
 
 def snapshot_of(value: object, most: int) -> Snapshot | None:
-    """Take a snapshot of a value. Return None if it has over `most` parts, or a part that might change unnoticed."""
+    """Return a `Snapshot` that can later tell whether the value was modified.
+
+    Return None if the value contains more than `most` objects, or an object whose changes a snapshot cannot detect.
+    """
     snapshot, level = Snapshot(value), {type(value): [value]}
     classes = set(level)
     try:

@@ -104,9 +104,10 @@ def tag_of(member: Any) -> str | None:
 
 
 def _distance(cls: type, member: type | None) -> float:
-    """Return how far the union member `member` is from a value's class `cls`: the member's position in the MRO.
+    """Rank how well a member of a union matches a value of class `cls`. A lower result is a better match.
 
-    A `Literal` member, passed as None, ranks right after `cls` itself.
+    The rank is the member's position in `cls.__mro__`, and members that are not in it come last. Pass None as `member`
+    for a `Literal`. It ranks after `cls` itself, but before the base classes.
     """
     if member is None:
         return 0.5

@@ -87,7 +87,7 @@ def console(*, stderr: bool = False) -> Console:
 
 
 def json_text(value: object, *, indent: int | None = 2) -> str:
-    """Return a value as JSON text. Non-ASCII characters are escaped unless stdout's encoding is a UTF."""
+    """Return a value as JSON text. Non-ASCII characters are escaped unless stdout uses UTF-8, UTF-16 or the like."""
     encoding = (sys.stdout.encoding or "ascii").lower().replace("-", "")
     return json.dumps(value, ensure_ascii=not encoding.startswith("utf"), indent=indent)
 

@@ -99,7 +99,10 @@ def has_cluster_file() -> bool:
 
 
 def names_node() -> bool:
-    """Return whether the current command says which node to ask: by --endpoint, or by a cluster file with addresses."""
+    """Return whether the user has chosen which node the current command calls.
+
+    The user does so by giving --endpoint, or a --cluster-file that lists the addresses of nodes.
+    """
     context = click.get_current_context()
     if context.get_parameter_source("endpoint") is not click.core.ParameterSource.DEFAULT:
         return True

@@ -69,9 +69,10 @@ m.attr{i} = {value}"""
 
 
 def may_have_rows(field: FieldPlan) -> bool:
-    """Return whether a field qualifies for the fast path for long lists: it must repeat a message, with a one-byte tag.
+    """Return whether a field may use the fast path for long lists of messages.
 
-    The message class must also have only non-repeated scalar fields. That is checked later, at the first long list.
+    It must be a repeated message field whose tag fits into one byte. The fast path also requires that the listed
+    messages have only non-repeated scalar fields. That is checked later, when the first long list occurs.
     """
     is_list = field.label is Label.REPEATED and field.kind == "message" and not field.delimited
     return ENABLED and is_list and field.number < 16
@@ -113,9 +114,10 @@ def rows_reader_source(plan: MessagePlan, number: int, decode: object) -> tuple[
 
 
 def rows_writer_source(plan: MessagePlan, number: int) -> tuple[str, dict[str, object]]:
-    """Return the source of the function `write(rows, out)`, and the values of its free names.
+    """Return the source of a function that quickly encodes a list of small messages, and the globals that it needs.
 
-    `write` appends the encoded rows to `out` and returns True. If the rows need the ordinary encoder, it returns False.
+    The function is `write(rows, out)`. It appends the encoding of the messages `rows` to `out`, and returns True. It
+    returns False if it cannot handle them, and the caller must then use the ordinary encoder.
     """
     tag = tag_of(number, LEN)
     names: dict[str, object] = {"c": plan.cls, "h": head_table(tag), "t": varint(tag), "varint": varint}

@@ -57,7 +57,7 @@ class Codec:
 
     @functools.cached_property
     def store(self) -> Callable[..., None]:
-        """The function that stores field values in a codec.Message: its constructor without `__post_init__`."""
+        """A function that sets a codec.Message's fields as `__init__` does, but does not call `__post_init__`."""
         return constructor_of(self.cls, plan_of(self.cls), hook=False)
 
 
@@ -130,9 +130,14 @@ def _of_field(function: str, field: FieldPlan, names: Names, name: str) -> Calla
 
 
 def _of_rows(function: str, plan: MessagePlan, number: int) -> Callable[..., Any] | None:
-    """Compile the function that quickly encodes or decodes a long list of messages of one class; see _rows.py.
+    """Compile a fast function that encodes or decodes a long list of messages of one class.
 
-    Return None unless the class has only non-repeated scalar fields.
+    The fast path, in _rows.py, supports only classes whose fields are all non-repeated scalars. For any other class,
+    return None.
+
+    Args:
+        function: "encode" or "decode".
+        number: the number of the repeated field that holds the list.
     """
     if not plan.flat:
         return None
@@ -234,7 +239,8 @@ def _store_argument(i: int, field: FieldPlan, plan: MessagePlan) -> str:
 def _second_member(message: Any, first: str, second: str) -> ValueError:
     """Return the error for a constructor call that sets two members of one oneof.
 
-    Neither member can win, because `dataclasses.replace` passes both and does not tell which is new.
+    The constructor cannot simply keep one of them. `dataclasses.replace` passes both the member that was set before and
+    the new member, and the constructor cannot tell which is which.
     """
     oneof = message._orbit_fields[first].oneof
     return ValueError(

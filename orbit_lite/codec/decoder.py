@@ -429,8 +429,9 @@ def _choose_member(plan: MessagePlan, state: dict[str, Any], oneof: str, name: s
 def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
     """Append encoded fields to a message's unknown fields.
 
-    The second call turns the unknown fields into a bytearray, which grows in place. A peer can cause very many calls
-    by repeating a sub-message, and with bytes each call could copy megabytes.
+    If the message already has unknown fields, they are converted from bytes to a bytearray, which grows in place. With
+    bytes, each append could copy megabytes. And a peer can cause very many appends, by sending the same sub-message
+    again and again.
     """
     before = state.get("_unknown_fields", b"")
     if before and type(before) is not bytearray:
@@ -440,9 +441,10 @@ def _keep(state: dict[str, Any], parts: list[bytes]) -> None:
 
 
 def _finisher(plan: MessagePlan) -> Callable[..., object]:
-    """Return the function with which a decoder ends a message that is cut off, or has unknown or required fields.
+    """Return the function that a generated decoder calls at the end of a message, for the less common checks.
 
-    The function raises Fault if the message is cut off, stores its unknown fields, and notes missing required fields.
+    That function raises Fault if the message is truncated. Otherwise it stores any unknown fields in the message, and
+    records whether a required field is missing.
     """
     required = [field for field in plan.fields if field.required]
 

@@ -68,9 +68,10 @@ class _Time(NamedTuple):
     """How to encode a Timestamp, or a Duration.
 
     Attributes:
-        write: returns the message's body for a Python value.
-        classes: the exact classes of the usual values.
-        only_read: the default object that a read of an unset field returns. It is not sent.
+        write: converts a Python value to the encoded fields of the Timestamp or Duration.
+        classes: the exact classes that values usually have, such as `datetime`.
+        only_read: the object that a program gets when it reads the field while it is unset. A field that holds this
+            very object still counts as unset, and is not encoded.
     """
 
     write: Writer
@@ -187,7 +188,10 @@ def _tag(field: FieldPlan) -> int:
 
 
 def _body(i: int, field: FieldPlan, names: Names) -> str:
-    """Return code that writes the bytes `b` behind their tag and length, or between the tags of a group."""
+    """Return code that writes a field whose content is already encoded in the variable `b`.
+
+    The code writes the tag, the length and then `b`. For a group, it writes the start tag, `b` and the end tag.
+    """
     if field.delimited:
         names[f"u{i}"] = varint(tag_of(field.number, GROUP_END))
         return f"o.append(t{i})\no.append(b)\no.append(u{i})"
@@ -250,9 +254,10 @@ def _has_required(cls: Any) -> bool:
 
 
 def _checks_itself(field: FieldPlan) -> bool:
-    """Return whether a field can be written without a type test, by the code of `_unchecked`.
+    """Return whether the generated encoder can skip the type test for a field's value.
 
-    This is true for strings and plain integers with a low field number: that code raises for a wrong type anyway.
+    That is so for string fields and plain integer fields with a number up to 127. For them, `_unchecked` generates code
+    that raises an exception by itself if the value has a wrong type.
     """
     return field.number <= _TABLED and (field.kind in _WHOLE or field.kind in ("string", "lax_string"))
 

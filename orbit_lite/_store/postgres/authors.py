@@ -16,9 +16,10 @@ WRITES_PER_ROW: Final = 64
 
 @dataclass(slots=True)
 class Author:
-    """Chooses the row of the table `journals` in which a node's journal (its writer of log entries) records each entry.
+    """Chooses the row of the table `journals` in which a node records its latest log entry, to detect duplicates.
 
-    The journal numbers its entries consecutively. The fields of this class are such numbers.
+    A node's journal (its writer of log entries) gives its entries consecutive sequence numbers. The fields `first`,
+    `sent` and `written` each hold such a number.
     """
 
     #: The first entry of the present row.
@@ -29,11 +30,12 @@ class Author:
     written: int = 0
 
     def name_for(self, journal: str, number: int) -> str:
-        """Return the name of the row in the table `journals` that records the entry with this sequence number.
+        """Return the name of the row in the table `journals` that records the log entry with this sequence number.
 
-        The journal moves to a new row after some entries, but only if its last entry is known to be written. Otherwise
-        that entry may still be on its way to the database. It must not take effect late, and the database refuses it
-        only if a later entry is recorded in the same row.
+        A node records many entries in the same row, and then switches to a new row. It does not switch until its last
+        entry is known to be written, because an unconfirmed entry may still be on its way to the database. The
+        database must refuse such an entry if it arrives after a later entry. It can detect that only if both entries
+        use the same row.
         """
         if number > self.sent:
             if self.written == self.sent and number - self.first >= WRITES_PER_ROW:

@@ -199,10 +199,10 @@ class Database:
         return max(self.reader.last_outage, self.writer.last_outage)
 
     async def read_clock(self, columns: str = "1", renewals: Sequence[Write] = (), **values: object) -> list[Any]:
-        """Read the database's clock, to update the estimate `now_ms`. Raises OrbitError.
+        """Read the database's clock, and update this node's estimate of it (`now_ms`). Raises OrbitError.
 
-        That clock is based on a time saved in the table `store`. If the saved time is out of date, this also updates
-        it.
+        The clock is a time that is saved in the table `store`, plus at most 30 seconds that have passed on the server
+        since. To keep the clock running, this method also saves a new time when the saved time is out of date.
 
         Args:
             columns: SQL for further columns to select from the table `store`.
@@ -286,7 +286,10 @@ class Database:
             keys = [key for key in keys if key > rows[-1][0]] if is_cut else []
 
     async def _scan(self, groups: list[tuple[Scan, ...]], found: _Found) -> None:
-        """Run groups of scans, and add their hits to `found`. One statement runs all scans of a group."""
+        """Run groups of range scans, and store each group's results in `found`.
+
+        The scans of one group always run in the same SQL statement, so they see the same state of the database.
+        """
         while groups:
             taken = []
             scans = 0
@@ -303,10 +306,11 @@ class Database:
                 found[SCANS, group] = list(hits)
 
     async def _read(self, query: str, values: Mapping[str, object], count: int, large: str | None) -> Reply:
-        """Run a query. If it asks for more than a few keys, limit the size of its reply.
+        """Run a SQL query. If it looks up more than a few keys, limit the size of its reply.
 
         Args:
-            count: How many keys or groups of scans the query asks for. Its first column, `wanted`, tells them apart.
+            query: Its first column must be `wanted`, the key or the group of scans to which each result row belongs.
+            count: How many keys the query looks up, or how many groups of scans it runs.
             large: The column whose bytes count towards the limit, or None for no limit.
         """
         if large is None or count <= _FEW:

@@ -241,7 +241,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         return Server(*context.rows[0]), context.rows[1:]
 
     def _bind(self, statement: _Statement, values: Mapping[str, object]) -> bytes:
-        """Return the messages that make the statement ready to run."""
+        """Return PostgreSQL's Bind message, which supplies the values of a statement's parameters.
+
+        If the server does not have the statement prepared, the messages that prepare it come first.
+        """
         name, prepare = statement.name if self._keeps_prepared else b"", b""
         if not (name and statement.is_prepared):
             prepare = (name and _close(name)) + _message(b"P", name, b"\0", statement.sql, b"\0\0\0")

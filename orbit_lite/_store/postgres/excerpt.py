@@ -128,15 +128,16 @@ def is_upkeep(method: str, arguments: str) -> bool:
 
 
 def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, int]) -> Iterator[_Changed]:
-    """Convert changes to database rows, and yield each as (table, id, row). A row of None is to be deleted.
+    """Convert the changes in `recent` to database rows, and yield each as (table, id, row). None means a deleted row.
 
     Changes of actors' records and of index entries are left out.
 
     Args:
         index: The index of the log entry that makes the changes.
-        span: The number of the period in which the changes are made. Saved results of calls expire by this number.
-        call_entries: For each scheduled call that a node owns, by the call's number: the value for the call's column
-            `entry`, which encodes that node.
+        span: The number of the current period of time. It is stored with each saved result of a call, because all
+            results of one period expire together.
+        call_entries: Maps the number of a scheduled call to the value for its column `entry`. That value encodes which
+            node owns the call. A call without an owner is not in the map.
     """
     for (call, actor), (_, _, result) in recent.results.items():
         table, key = _place_of_result(call, actor)
@@ -160,10 +161,11 @@ def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, in
 
 
 def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[bytes]) -> Iterator[tuple[str, int]]:
-    """Yield (actor, epoch) for each activation in a refused transaction whose state differs from the stored state.
+    """Yield (actor, epoch) for each activation whose state in memory turns out to differ from the stored state.
 
-    Such an activation is still the actor's latest: its epoch equals the stored epoch. But its change builds on a
-    version other than the stored version, as happens when a failover has lost writes.
+    This examines the transactions of `entry` that `reply` lists as refused. It looks for changes that have the actor's
+    current epoch, but are based on another version than the stored version. That happens when a failover of the
+    database has lost writes.
     """
 
     def differs(change: Change) -> bool:
@@ -201,11 +203,11 @@ def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
 
 
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
-    """Guess the stored record on which a change builds, to save a read. Return None if the record has to be read.
+    """Guess the stored record that a change will update, to avoid a database read. Return None if it must be read.
 
-    For an actor with rows, guess only if this node has seen exactly that version of the record. An unseen version may
-    belong to a commit that is still under way. The actor's rows are counted before the statement runs, so the count
-    could miss that commit's rows.
+    If the actor has rows, guess only if the cache `seen` has exactly the version on which the change is based.
+    Otherwise the commit of that version may still be in flight. This node counts the actor's rows before it writes the
+    change, and that count could miss the rows of a commit in flight.
     """
     if not change.read or (seen.is_plain(change.stored_actor) and not change.stored_keys and not change.spaces):
         return _PLAIN_RECORD
@@ -269,8 +271,8 @@ class Excerpt:
     def state(self) -> RecordsState:
         """Return a `RecordsState` that reads the rows in this excerpt, and clear the set of `missing` rows.
 
-        While it uses the state, the caller must keep references to both the state and this excerpt. The objects inside
-        the state refer to the two only weakly.
+        The caller must keep this excerpt and the returned object in variables for as long as it uses that object.
+        Their internal references are weak, so either could otherwise be garbage-collected too early.
         """
         self.missing = set()
         head = Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST)
@@ -318,10 +320,10 @@ class Excerpt:
                     found[_HAS_ROW, row] = [()] if exists else ()
 
     def _presume_calls(self, change: Change, seen: SeenRecords) -> None:
-        """Guess the stored rows of the scheduled calls that a change replaces or cancels, to save a database read.
+        """Guess the stored rows of the scheduled calls that a change replaces or cancels, to avoid a database read.
 
-        If this node has cached such a row, the guess is that the row is unchanged. Otherwise, for a new actor, the
-        guess is that the call does not exist.
+        If a call's row is in the cache `seen`, assume that the database still has that same row. If the row is not
+        cached and the actor has never been saved, assume that the call does not exist. Otherwise make no guess.
         """
         for name in (*change.cancelled, *map(itemgetter(0), change.stored_calls)):
             key = _key_within(change.stored_actor, name)
@@ -413,10 +415,11 @@ class Excerpt:
     def _changed_entries(
         self, recent: Recent, before: Mapping[bytes, RecordRow], index: int, span: int
     ) -> Iterator[_Changed]:
-        """Yield (table, id, row) for each changed index entry.
+        """Yield (table, id, row) for each index entry that the changes in `recent` add, or remove (the row is None).
 
-        For each key that an actor gains in a unique index, also yield the key's guard row. Every node that takes the
-        key must write that row. So if two nodes take the key at once, one of them finds the row changed.
+        For each key that an actor gains in a unique index, also yield a guard row. That is an extra row which every
+        node must read and then write in order to take the key. If two nodes try at once, the slower node finds that
+        the row has changed since its read, and its write fails.
         """
         taken = set[bytes]()
         for actor, packed in recent.index_keys.items():
@@ -475,9 +478,10 @@ class Excerpt:
     # ------------------------------------------------------------ the owners of calls; see `presence`
 
     def _call_entries(self, recent: Recent, before: Mapping[int, Row]) -> dict[int, int]:
-        """Return the value to store in the column `entry` of each scheduled call that is written, by the call's number.
+        """Compute the column `entry` for each scheduled call that `recent` writes. Return the values by call number.
 
-        Despite its name, that column encodes the call's owner: the node whose cluster is to make the call.
+        Despite its name, the column encodes which node owns the call. Several clusters may share the database, and
+        only the owner's cluster makes the call.
         """
         by_name = {row[_NAME_ID]: row[1] for row in before.values()}
         entries = {}
@@ -492,9 +496,13 @@ class Excerpt:
         return entries
 
     def _executing_stranger(self, entry: int) -> int:
-        """Return the number of the live node of another cluster that executes a workflow run, or 0 if there is none.
+        """Return the number of the node that executes a workflow run, if that node is alive and in another cluster.
 
-        `entry` is the column `entry` of the scheduled call that would recover the run. It encodes the call's owner.
+        Otherwise return 0.
+
+        Args:
+            entry: The column `entry` of the scheduled call that would restart the run after a crash. That column
+                encodes the number of the executing node.
         """
         executor = executor_of(entry)
         if not executor or executor in self._presence.members:
@@ -511,13 +519,13 @@ class Excerpt:
     # ------------------------------------------------------------ unique keys
 
     def holders(self, index: str, key: bytes) -> list[str]:
-        """Return the stored actors that have or reserve a key in a unique index.
+        """Return the stored actors that have a key in a unique index, or have reserved it in a two-phase commit.
 
-        This first reads the key's guard row. Every node that takes the key must write that row, so a concurrent taker
-        is detected at the commit.
+        This first reads the key's guard row, an extra row that every node must write in order to take the key. If
+        another node takes the key meanwhile, this node's commit finds that row changed.
 
-        A long list may be truncated. It then still has more actors than the log entry changes, so it includes an actor
-        that keeps the key.
+        A long list may be truncated. Even then it has more actors than the current log entry changes. So the caller
+        still sees at least one actor that keeps the key after the entry.
         """
         index = index.removeprefix(reservations_of(""))
         self._guards.add(guard := guard_of(index, key))
@@ -527,10 +535,13 @@ class Excerpt:
         return self._actors(scan_of_key(index, key), scan_of_key(reservations_of(index), key))
 
     def lacking(self, prefix: str, names: Collection[str]) -> list[str]:
-        """Return the stored actors of a type that lack any of these indexes.
+        """Return the stored actors of a type that are not yet listed in all of the indexes `names`.
 
-        A long list may be truncated. It then still has more actors than the current log entry changes. So it includes
-        an actor that still lacks an index after the entry.
+        A long list may be truncated. Even then it has more actors than the current log entry changes. So the caller
+        still sees at least one actor that is missing from an index after the entry.
+
+        Args:
+            prefix: The actor type, followed by a colon.
         """
         return self._actors(scan_of_actors(ScanActors(prefix[:-1], list(names), with_records=False)))
 
@@ -611,15 +622,18 @@ class Excerpt:
         return (self._record_row(actor) or _NO_RECORD).keys
 
     def scan_index(self, *_: object) -> Iterator[object]:
-        """Return an empty iterator. `_Indexes` reads stored index entries by `holders` and `lacking` instead."""
+        """Return an empty iterator, because an excerpt does not scan indexes.
+
+        To look up stored index entries, use the methods `holders` and `lacking`, as the class `_Indexes` does.
+        """
         return iter(())
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
         """Return the sorted names of at most `limit` actors with a saved state, in the range from `start` up to `end`.
 
-        The database stores a very long name as a prefix plus a hash. So it returns long names with the same prefix in
-        the wrong order. If the result needs one of these names, this method reads all names with that prefix, and sorts
-        them itself.
+        The database sorts actors by their row ids. The id for a very long name is the name's beginning plus a hash, so
+        long names with the same beginning come in the wrong order. If the result includes such a name, this method
+        reads all names with that beginning, and sorts them itself.
         """
         low, high, found = key_of(start)[:PLAIN], key_of(end)[:PLAIN] + b"\xff", list[str]()
         while rows := self._rows(_NAMES.format(SAVED[self.version]), (low, high, limit + 1)):

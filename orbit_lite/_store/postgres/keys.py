@@ -25,7 +25,10 @@ def digest(name: str) -> bytes:
 
 
 def past(prefix: bytes) -> bytes:
-    """Return the exclusive upper bound of the row ids that begin with `prefix`: a `digest`, or a row space's id."""
+    """Return an exclusive upper bound for a scan of all row ids that begin with `prefix`.
+
+    The prefix must be 16 bytes long, as are a `digest` and the id of a row space (a named group of an actor's rows).
+    """
     return (int.from_bytes(prefix) + 1).to_bytes(DIGEST)
 
 
@@ -41,16 +44,24 @@ def position(index: str, key: bytes) -> bytes:
 
 
 def digests(names: Iterable[str]) -> bytes:
-    """Return the concatenated digests of these index names, in which SQL can search for one index."""
+    """Hash each of these index names, and concatenate the hashes.
+
+    SQL can then test whether an index is in the list, by searching the bytes for that index's hash.
+    """
     return b"".join(map(digest, names))
 
 
 def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
     """Return an actor's index entries as PostgreSQL stores them, each as (stored name of the index, key).
 
-    One entry is the actor's signature, whose key lists the actor's indexes. The result differs from `entries_of` in one
-    case: if the actor has only keys that a two-phase commit has reserved, its signature is not empty here. So an empty
-    signature always means that the actor has no keys at all, which can be checked against the actor's record.
+    One of the entries is the actor's signature: its key lists the indexes in which the actor appears.
+
+    The result equals that of `entries_of`, except for an actor whose keys are all merely reserved by an unfinished
+    two-phase commit. `entries_of` gives that actor an empty signature, whereas this function lists a dummy index.
+    So in PostgreSQL an empty signature always means that the actor's record has no index keys at all.
+
+    Args:
+        packed: The actor's index keys, as they are encoded in its record.
     """
     entries = entries_of(actor, packed)
     if packed and (empty := (signatures_of(actor), b"")) in entries:  # all its keys are reserved
@@ -59,7 +70,10 @@ def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
 
 
 def entry_rows(actor: str, entries: Iterable[tuple[str, bytes]]) -> list[tuple[bytes, bytes, bytes]]:
-    """Convert some of an actor's index entries, from `stored_entries`, to rows of the table `index_entries`."""
+    """Convert index entries of an actor to rows of the table `index_entries`.
+
+    Each entry is a pair (stored name of the index, key), as `stored_entries` returns them.
+    """
     rows, actor_id = [], key_of(actor)
     for index, key in entries:
         if index != signatures_of(actor):
@@ -71,13 +85,20 @@ def entry_rows(actor: str, entries: Iterable[tuple[str, bytes]]) -> list[tuple[b
 
 
 def all_entry_rows(actor: str, packed: bytes) -> list[tuple[bytes, bytes, bytes]]:
-    """Return the rows of the table `ENTRIES` for a saved actor with these index keys."""
+    """Return all rows that a saved actor needs in the table `index_entries`.
+
+    Args:
+        packed: The actor's index keys, as they are encoded in its record.
+    """
     return entry_rows(actor, stored_entries(actor, packed))
 
 
 def guard_of(index: str, key: bytes) -> bytes:
-    """Return the id of a unique key's guard: the row by which nodes that race for the key detect each other.
+    """Return the id of the guard row for a key in a unique index.
 
-    The id is not valid UTF-8, so it never collides with an id that is text. Reserving the key uses the same guard.
+    Every node that takes the key must write this row, so nodes that race for the key detect each other. A two-phase
+    commit that only reserves the key writes the same row.
+
+    The id is not valid UTF-8, so it never collides with an id that is text.
     """
     return b"\xff" + hashlib.sha256(digest(index.removeprefix(reservations_of(""))) + key).digest()

@@ -95,9 +95,10 @@ async def _copy(database: Database, machine: RecordsMachine) -> None:
 
 
 def _rows(recent: Recent, database: Database) -> Iterator[tuple[Table, Row]]:
-    """Yield (table, row) for one batch of exported records.
+    """Convert a batch of records from the Raft store to PostgreSQL rows, and yield each as (table, row).
 
-    Actors without index keys get no index entry here: `Upkeep` adds those later.
+    In PostgreSQL even an actor without index keys needs one index entry, so that scans find it. This function leaves
+    those entries out, and the periodic work in `Upkeep` adds them later.
     """
     span = database.now_ms // SPAN_MS  # the log has a different clock, so retention restarts
     for actor, answers in recent.repeated.items():

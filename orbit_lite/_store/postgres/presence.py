@@ -132,11 +132,14 @@ def executor_of(entry: int) -> int:
 
 
 def next_entry(earlier: int, owner: int, *, is_recovery: bool) -> int:
-    """Encode a scheduled call's owner, kind and next revision as the new value of its column `entry`.
+    """Return the new value for the column `entry` of a scheduled call that is being written.
+
+    The value encodes `owner`, `is_recovery`, and a counter that advances with each write.
 
     Args:
         earlier: The present value of the column, or 0 for a new call.
         owner: The number of the node that owns the call.
+        is_recovery: Whether the call's purpose is to restart a workflow run after a crash.
     """
     line = 2 * owner + is_recovery
     return -(line * _REVISIONS + (abs(earlier) + 1) % _REVISIONS)
@@ -189,9 +192,9 @@ class Presence:
         return not self.has_looked
 
     def share(self) -> dict[str, object]:
-        """Return the parameter values for the SQL conditions `IS_OURS` and `IS_OWN_RECOVERY`.
+        """Return the SQL parameters that select this node's share of the scheduled calls: the calls that it may make.
 
-        These conditions select the scheduled calls that this node may make.
+        The SQL conditions `IS_OURS` and `IS_OWN_RECOVERY` take these parameters.
         """
         lines = [line for number in self.members for line in (2 * number, 2 * number + 1)]
         if self._leads:  # a node that drains makes no calls, but its steps still run
@@ -205,10 +208,11 @@ class Presence:
         return Write(_RENEW, {"row_id": row_id(self.number), "row": self._row.write()})
 
     def reservation(self, now_ms: int) -> Write:
-        """Return the SQL write that keeps nodes of earlier releases from restarting this node's running workflow runs.
+        """Return the SQL write that keeps nodes of earlier releases from restarting the workflow runs of this node.
 
-        Each running run has a scheduled call that restarts the run after a crash. Earlier releases do not know which
-        node owns such a call, but they skip calls that are leased. So this write leases the calls before they are due.
+        Each running run has a scheduled call that restarts the run after a crash. A node of an earlier release cannot
+        tell that this node is still executing the run, and would make the call when it falls due. But it skips any call
+        that another node has leased (locked for a limited time). So this write leases those calls in advance.
 
         Args:
             now_ms: The present time, by the clock of scheduled calls.
@@ -259,9 +263,10 @@ class Presence:
         self.has_looked = True
 
     def _advance(self, database_ms: int, now: float) -> None:
-        """Advance `alive_ms`, the time against which the expiry of other nodes is judged, to the database's clock.
+        """Advance `alive_ms` to the database's clock. Another node counts as dead if its row expires before that time.
 
-        After an outage `alive_ms` is held back for a while, so that the other nodes can renew their rows first.
+        Each node keeps renewing its row to show that it is alive, which it cannot do during a database outage. So after
+        an outage `alive_ms` lags behind for a while, to give the other nodes time to renew their rows.
         """
         if self._looked_at is not None and now - self._looked_at > _MAX_GAP:
             self._judges_from = now + _LIFETIME_MS / 1000
@@ -274,8 +279,8 @@ class Presence:
     def _report(self, strangers: dict[int, _Node]) -> None:
         """Warn once about each node of another cluster that uses this schema.
 
-        The warning waits until that node has renewed the row that shows that it is alive. A row that is never renewed
-        may be this node's own row from before a restart.
+        Each node keeps renewing a database row to show that it is alive. The warning comes only after a renewal has
+        been observed. Without a renewal, the row might just be left over from this node itself, before a restart.
         """
         for number, stranger in strangers.items():
             earlier = self._strangers.get(number)

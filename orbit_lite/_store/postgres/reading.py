@@ -26,10 +26,11 @@ from orbit_lite.model._rows import (
 
 
 class RowRead:
-    """One read of an actor's rows, together with the actor's record.
+    """One query for an actor's rows, which also reads the actor's record.
 
-    The rows are stored under the id of their space, which is in that record. To need only one statement, the read
-    guesses the id from the cache.
+    Rows are stored under the id of their row space (a named group of rows), and that id is in the actor's record.
+    Reading the record first would take a second SQL statement. So this class guesses the id from a cached record, and
+    checks the guess afterwards.
     """
 
     def __init__(self, question: GetRows | ScanRows, seen: SeenRecords) -> None:
@@ -95,7 +96,7 @@ class ActorRead:
         return (Scan("records", tuple(ranges), with_state=True),)
 
     def page(self, found: Iterator[list[Hit]]) -> ActorPage:
-        """Build the page of actors from the hits of `scans`."""
+        """Build a page of actors from the database's results for the scans that the method `scans` has returned."""
         question, hits = self._question, next(found)
         if not isinstance(question, GetActors):
             actors = [_saved(hit, question.with_records, question.with_keys) for hit in hits]
@@ -152,9 +153,12 @@ def _has_more(hits: Sequence[Hit]) -> bool:
 
 
 def _by_range(hits: Sequence[Hit], asked: int) -> list[Hit | None]:
-    """Return the hit for each id that a scan asked for, or None where the id was not found.
+    """Match the results of a scan for single ids to those ids, by position. An id that was not found gets None.
 
-    If the scan has stopped at its size limit, the list ends with the last hit.
+    If the scan has stopped early at its size limit, the returned list ends with the last id that was found.
+
+    Args:
+        asked: How many ids the scan has looked up.
     """
     found = {hit.range: hit for hit in hits}
     return [found.get(at) for at in range(hits[-1].range + 1 if _has_more(hits) else min(asked, PAGE_ITEMS))]

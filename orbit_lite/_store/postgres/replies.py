@@ -42,5 +42,9 @@ def limited(query: str, order: str, large: str) -> str:
 
 
 def reply_of(rows: list[Any]) -> Reply:
-    """Strip the helper columns from the rows of a `limited` query, and tell whether the reply was cut."""
+    """Turn the rows of a query that `limited` has wrapped into a `Reply`.
+
+    This removes the two columns that `limited` has added. The reply records whether the rows have reached the size
+    limit, in which case more rows may exist.
+    """
     return Reply([row[:-2] for row in rows], is_cut=bool(rows) and rows[-1][-1] >= _REPLY_BYTES)

@@ -24,11 +24,11 @@ class Scan(NamedTuple):
         source: The kind of item to find.
         ranges: Pairs of ids (start, end). The end is excluded.
         limit: The most items in the page.
-        room: The bytes after which the page ends.
-        signatures: Only for the source "actors". Each actor has an index entry, its signature, that lists its indexes.
-            This is the prefix of the ids of those entries for the actor type.
-        lacking: Only for the source "actors": the concatenated hashes of index names. If given, the scan finds only
-            actors that lack one of these indexes.
+        room: The page ends once its items have this many bytes.
+        signatures: Used only if `source` is "actors". Each actor has a signature, an index entry that lists the actor's
+            indexes. The ids of all signatures of the scanned actor type begin with these bytes.
+        lacking: Used only if `source` is "actors". It holds the concatenated hashes of index names. If it is not empty,
+            the scan finds only actors that are missing from one of these indexes.
     """
 
     source: _Source
@@ -123,9 +123,13 @@ SELECT wanted, scan, place, part, total, key, value, name, epoch, version, keys 
 
 
 def statement_for(groups: Sequence[Sequence[Scan]], version: int) -> tuple[str, dict[str, object]]:
-    """Return the SQL statement that runs groups of scans on this version of the schema, and its values.
+    """Return one SQL statement that runs all these groups of scans, and the values of its parameters.
 
-    The statement's first column, `wanted`, is the position of the group. `hits_of` sorts its rows back into the groups.
+    In each result row, the first column (`wanted`) is the position in `groups` of the group that found the row. Pass
+    the rows to `hits_of` to separate them by group and scan.
+
+    Args:
+        version: The version of the database schema.
     """
     given: dict[tuple[_Source, bool], list[tuple[object, ...]]] = {}
     for position, scans in enumerate(groups):

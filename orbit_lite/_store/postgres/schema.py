@@ -305,9 +305,10 @@ def advance_call_numbers(run: Callable[[str], list[Any]], schema: str) -> None:
 def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
     """Return the SQL statement that makes all writes of a log entry atomically, and the values of its parameters.
 
-    The statement returns a row if it made the writes. The caller must add further parameters: `now_ms`, and one for
-    each column of the table `JOURNALS`. The latter are named after the columns, and hold the row that records this
-    entry.
+    The statement returns a row if it made the writes. It also records the entry in the table `journals`.
+
+    The returned values are incomplete. The caller must add `now_ms`, and the entry's row for `journals`: one value for
+    each column, under the column's name.
     """
     # Each order of the same steps would be another statement to plan. The checks keep theirs, since they take locks.
     steps = sorted(writes, key=lambda step: () if step[0] == "check" else (step[1].name, step[0]))

@@ -22,12 +22,12 @@ _PER_ROW: Final = 100
 
 
 class Seen(NamedTuple):
-    """A cached copy of a committed record, without its state.
+    """A cached copy of an actor's committed record. It omits the actor's state.
 
     Attributes:
-        index_keys: The actor's index keys, packed.
-        spaces: The metadata of its row spaces, packed.
-        has_row: For the ids of some of its rows, whether the row exists at this version.
+        index_keys: The actor's index keys, encoded as in the database.
+        spaces: The metadata of the actor's row spaces (named groups of rows), encoded as in the database.
+        has_row: Maps a row's id to whether that row exists in this version of the actor. It covers only some rows.
     """
 
     epoch: int
@@ -57,7 +57,10 @@ class SeenRecords:
         self.calls: OrderedDict[bytes, Row] = OrderedDict()
 
     def is_plain(self, actor: str) -> bool:
-        """Return whether no actor of this actor's type was seen with rows or index keys."""
+        """Return True if the actor's type seems to use neither rows nor indexes.
+
+        It is False once this cache has received any record of that type with rows or index keys.
+        """
         return not self._types or actor.partition(":")[0] not in self._types
 
     def get(self, actor: str) -> Seen | None:

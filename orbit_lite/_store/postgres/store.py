@@ -169,7 +169,11 @@ class PostgresStore:
     # ------------------------------------------------------------ entries
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
-        """Apply an entry, and return its reply. Raises OrbitError, whose `executed` says whether it may be applied."""
+        """Apply an encoded log entry to the database, and return the entry's reply.
+
+        Raises:
+            OrbitError: The attempt failed. The error's `executed` says whether the entry may still have taken effect.
+        """
         if not data:  # a question for a version: no other node reads this node's entries, only what they write
             await self._excerpt_for(version)
             return b""
@@ -213,7 +217,11 @@ class PostgresStore:
     async def _decide(self, entry: Entry, *, presumes: bool) -> tuple[Excerpt, bytes, Writes | None]:
         """Compute the effects of a log entry, without writing them. Load database rows as they are needed.
 
-        Return the `Excerpt` with the loaded rows, the entry's reply, and the writes to make.
+        Args:
+            presumes: Whether to guess rows from this node's cache where possible, instead of loading them.
+
+        Returns:
+            The `Excerpt` with the loaded rows, the entry's reply, and the writes to make.
         """
         calls = [call for commit in entry.commits for change in commit.changes for call in change.stored_calls]
         last_number = 0
@@ -228,11 +236,11 @@ class PostgresStore:
         return excerpt, *await self._complete(excerpt, lambda: excerpt.apply(entry, last_number))
 
     async def _take_numbers(self, count: int, *, must_draw: bool) -> int:
-        """Reserve `count` numbers for new scheduled calls, and return the number before the first of them.
+        """Reserve `count` consecutive numbers for new scheduled calls. Return the first of them minus one.
 
-        The numbers order the calls that are due at the same time. They usually come from a block that this node has
-        drawn from the database's sequence earlier. With `must_draw`, a new block is drawn, so the numbers exceed those
-        that any node has used.
+        Calls that are due at the same time are made in the order of their numbers. This node fetches numbers from a
+        PostgreSQL sequence in blocks, and usually continues with its current block. With `must_draw` it fetches a new
+        block, so that the numbers are higher than any that a node has used so far.
 
         After a failover, the sequence may hand out a number that is already in use. The SQL statement that stores a
         call with that number then fails.
@@ -291,7 +299,7 @@ class PostgresStore:
         return await self._patiently(lambda: self._read(question))
 
     async def _claimed_record(self, actor: str, epoch: int) -> Life | None:
-        """Return the actor's record for the activation with this epoch, or None if a newer activation has begun."""
+        """Return the actor's record, or None unless `epoch` is the number of the actor's latest activation."""
         claimed = self._claimed_records.pop(actor, None)
         if claimed is not None and claimed.epoch == epoch:
             return claimed
@@ -340,10 +348,12 @@ class PostgresStore:
                 return cast(list[Page], pages)
 
     async def take_due(self, now_ms: int, limit: int, under_way: Collection[int]) -> list[StoredCall]:
-        """Lease and return the scheduled calls that are due. Also renew the leases of the calls numbered `under_way`.
+        """Lease the scheduled calls that are due, so that no other node makes them, and return them.
 
-        If a further call is due later, the list ends with a placeholder for that call. Only the placeholder's time is
-        set.
+        This also renews the leases of the calls in flight, whose numbers are in `under_way`.
+
+        If another call falls due later, the list ends with a placeholder that tells the caller when to ask again. The
+        placeholder is an empty call in which only the time is set.
         """
         database, ours = self.database, list(under_way)
         try:
@@ -398,8 +408,8 @@ class PostgresStore:
     async def poll(self) -> None:
         """Ask the database which activations have ended, and which transactions were aborted.
 
-        This checks only the activations that were passed to `is_alive` since the last poll, and only the transactions
-        that have kept actors locked since the last poll.
+        An activation is checked only if it was passed to `is_alive` since the last poll. A transaction is checked only
+        if a listener (see `listen`) was already waiting for it at the last poll, and is still waiting.
         """
         doubted, self._doubted = self._doubted, set()
         if doubted:

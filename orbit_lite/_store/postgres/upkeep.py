@@ -132,9 +132,10 @@ class Upkeep:
                 await asyncio.sleep(interval * random.uniform(0.9, 1.1))
 
     async def probe(self) -> None:
-        """Renew the rows that show that this node is alive, and poll for ended activations and aborted transactions.
+        """Do one round of this node's regular polling of the database. Raises OrbitError.
 
-        Raises OrbitError.
+        This renews the rows which show other nodes that this node is alive. It then asks which actor activations have
+        ended, and which transactions were aborted.
         """
         await self.look()
         database = self._database
@@ -212,7 +213,11 @@ class Upkeep:
             await self._run(_LIST, ids=ids, keys=keys, actors=actors, start=start)
 
     async def _sweep(self) -> None:
-        """Delete the rows of spaces that were cleared or trimmed, or whose actor was deleted."""
+        """Delete the rows that actors have dropped, but that are still in the database.
+
+        Rows are dropped when their row space (a named group of rows) is cleared, when all keys below a bound are
+        removed from it, or when their actor is deleted.
+        """
         after = b""
         while ranges := await self._run(_DROPPED, after=after):
             starts, ends = zip(*ranges, strict=True)

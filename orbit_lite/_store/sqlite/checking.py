@@ -63,7 +63,10 @@ def check_records(folder: Path) -> Checkup:
 
 
 def _check_wal(path: Path, saved: SavedHead) -> None:
-    """Raise Damaged if the file and its -wal file date from different moments, which SQLite does not notice."""
+    """Raise Damaged if a database file and its -wal file do not belong together. SQLite does not check this.
+
+    They do not belong together if, for example, they were copied at different times.
+    """
     index = None
     # After a crash in a checkpoint, the file makes no sense without its -wal file.
     with suppress(Damaged, sqlite3.Error, UnicodeDecodeError), connect_read_only(path, with_wal=False) as connection:

@@ -149,7 +149,10 @@ class Copies:
         return sorted(changed)
 
     def _latest_pages(self, wal: IO[bytes], positions: range) -> Iterator[tuple[int, memoryview]]:
-        """Yield the number and the last content of each page that these frames have."""
+        """Yield (page number, content) for each page in the -wal file's frames at `positions`.
+
+        If several of these frames hold the same page, only the newest content is yielded.
+        """
         frames = zip(positions, self._frames(wal, positions.start), strict=False)
         latest = {frame.number: position for position, frame in frames}
         for position, frame in zip(positions, self._frames(wal, positions.start), strict=False):

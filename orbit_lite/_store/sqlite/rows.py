@@ -60,10 +60,10 @@ class RowTables:
     _is_format_2 = False
 
     def _has_rows(self) -> bool:
-        """Return whether the tables for rows exist, as seen by the connection that is used for reading.
+        """Return whether the file has the tables for actors' rows, which are created only when they are first needed.
 
-        While that connection has an unfinished statement, it does not see tables that the writing connection has just
-        created.
+        This asks the connection that is used for reading, because the two connections can disagree. While the reading
+        connection has an unfinished statement, it does not see tables that the writing connection has just created.
         """
         self._is_format_2 = self._is_format_2 or has_rows(self._reader)
         return self._is_format_2

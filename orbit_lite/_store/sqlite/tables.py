@@ -244,10 +244,12 @@ class SqliteTables(RowTables):
     def write(self, recent: Recent, head: str, *, forget_before: int) -> None:
         """Write a batch of changes and the matching metadata in one transaction. Raises sqlite3.Error.
 
+        Each write also deletes some of the saved results of calls that have expired.
+
         Args:
             head: The metadata, from `dump_head`.
-            forget_before: The number of a period of time. Results of calls that were saved in earlier periods have
-                expired, and each write deletes some of them.
+            forget_before: Time is divided into numbered periods. A result has expired if it was saved in a period with
+                a lower number than this.
         """
         execute = self._writer.execute
         if self._checkpoint() == range(0):

@@ -39,8 +39,9 @@ def narrowing(tag: str, load: Load) -> Load:
 def widening(field: str, tagged: Mapping[str, Load], load: Load) -> Load:
     """Wrap a union's `load`, so that it also reads a value that was saved before its type joined the union.
 
-    Such a value lacks the tag that names its member. It is read as the member that its stamp (the record of which
-    classes wrote it) names, or else as the only member that fits.
+    A union saves a value with a tag that names its type, as in `{"Order": …}`. The older value has no tag, so its type
+    is looked up in its stamp (the record of which classes wrote it). If the stamp does not say, the value is read as
+    the only member of the union that fits it.
     """
 
     def load_widened(value: Any, run: Run) -> Any:

@@ -142,8 +142,13 @@ class Migration:
     def _used_names(self, value: dict[str, Any], changed: dict[str, Any], old_names: list[str]) -> set[str]:
         """Return those of `old_names` that the model's validators make use of.
 
-        `old_names` are the saved fields that the current class lacks. Such a field counts as used if the validators
-        give another result without it.
+        To find out, this removes each of these fields in turn, and runs the validators again. A field counts as used
+        if the validators then fail, or give a different result.
+
+        Args:
+            value: The saved fields.
+            changed: The validators' result for all of `value`.
+            old_names: The names of the saved fields that the current class lacks.
         """
         first = self._renamed(changed)
         second = self._outcome_without(value, ()) or {}
@@ -156,10 +161,13 @@ class Migration:
         return used
 
     def _adopted(self, value: dict[str, Any], changed: dict[str, Any], used: set[str], run: Run) -> dict[str, Any]:
-        """Return the fields to load, after the model's validators have turned the saved fields `value` into `changed`.
+        """Merge the output of the model's validators into the saved fields, and return the fields to load.
 
-        The result has the fields from `changed`. It also keeps the saved fields that are not in `used`, the set of
-        fields that the validators have consumed.
+        Args:
+            value: The saved fields.
+            changed: What the validators have made of `value`.
+            used: The names of old fields that the validators have read, and so replaced. They are left out of the
+                result. All other saved fields are kept.
         """
         fields = {name: item for name, item in value.items() if name not in used}
         changed = self._renamed(changed)
@@ -176,7 +184,10 @@ class Migration:
         return fields
 
     def _outcome_without(self, value: dict[str, Any], names: Any) -> dict[str, Any] | None:
-        """Apply validators and aliases to the value minus the fields `names`; return None if they raise."""
+        """Return what the model's validators and aliases make of `value` if the fields `names` are removed first.
+
+        Return None if a validator raises an exception.
+        """
         with suppress(Exception):
             rest = {name: item for name, item in value.items() if name not in names}
             return self._renamed(self._run_model_validators(deepcopy(rest)))
@@ -193,9 +204,10 @@ class Migration:
         return Trial.of(self._parts[name].load, item, run).error is not None
 
     def _fitted(self, name: str, fields: dict[str, Any], saved: dict[str, Any], run: Run) -> Any:
-        """Return the JSON of the field `name`. If it does not fit the field's type, let validators repair it.
+        """Return the JSON of the field `name`. If that JSON does not fit the field's type, let validators repair it.
 
-        If the validators leave it unchanged, it is returned although it does not fit. Loading then refuses it later.
+        If the validators do not change the JSON, this method returns it as it is and raises nothing. The error comes
+        later, when the field is loaded.
         """
         item = fields[name]
         validators = self._field_validators[name]
@@ -216,10 +228,10 @@ class Migration:
 
     def _run_field_validators(self, name: str, fields: dict[str, Any]) -> Any:
         def annotation() -> Any:
-            """Return a TypedDict with the class's field names, in which only the field `name` has validators.
+            """Return a TypedDict type with which pydantic runs only the validators of the field `name`.
 
-            pydantic then passes the field's name and the values of earlier fields to those validators, as it does in a
-            model.
+            The TypedDict also lists all other fields of the class. So pydantic gives the validators the same context as
+            in the real model: the field's name, and the values of the preceding fields.
             """
             hints = {**dict.fromkeys(self._infos, Any), name: _stopping(self._field_validators[name])}
             return sys.modules["typing_extensions"].TypedDict(self._cls.__name__, hints, total=False)

@@ -45,9 +45,10 @@ on_doubt: ContextVar[Callable[[str], None]] = ContextVar("orbit_lite.on_doubt", 
 
 
 def cut(stamp: str, size: int) -> str:
-    """Truncate a stamp (digests joined by "-") to at most `size` characters, between two digests.
+    """Shorten a stamp (the record of which classes wrote a value) to at most `size` characters.
 
-    A truncated stamp ends with BLANK.
+    A stamp consists of short hashes joined by "-", and only whole hashes are removed from its end. A shortened stamp
+    ends with "_" (`BLANK`), to show that it is incomplete.
     """
     return stamp if len(stamp) <= size else f"{stamp[: size - 1].rpartition('-')[0]}-{BLANK}"
 

@@ -53,11 +53,14 @@ def keep(made: object, unknown: Any, run: Run) -> None:
 
 
 def with_unknown(source: object, written: Any, run: Run, own: Any = None) -> Any:
-    """Add the unknown fields that were kept for the object `source` to its JSON, and return that JSON.
+    """Return the JSON of the object `source`, including its unknown fields.
+
+    Unknown fields were in the saved JSON from which the object was loaded, but its class lacks them. They are written
+    back so that saving does not lose them.
 
     Args:
-        written: The JSON of the fields that the class knows.
-        own: The unknown fields that the object carries in its UNKNOWN attribute.
+        written: The JSON of the fields that the class has.
+        own: The unknown fields that are stored on the object itself. They are used if `run` has none for the object.
     """
     _, unknown = run.unknown.get(id(source), (None, own))
     whole: Any = _Object(written) if isinstance(written, dict) else _Tuple(written)

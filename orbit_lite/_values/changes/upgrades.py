@@ -28,24 +28,28 @@ _OWNERS: WeakKeyDictionary[type, Owners] = WeakKeyDictionary()
 
 
 def owners_of(cls: type) -> Owners:
-    """Return the mutable table of a class's upgrade functions, by the actor type or collection that declares them.
+    """Return the dict in which a class's upgrade functions are registered.
 
-    An actor type may add its functions even after the class's converter was built.
+    Each key names an actor type or a collection, and its value lists the upgrade functions that it declares. The dict
+    is shared and not copied, because an actor type may add its functions after the class's converter was built.
     """
     return _OWNERS.setdefault(cls, {})
 
 
 def has_had(owners: Owners, stamp: str | None) -> bool:
-    """Return whether a saved value has had all the upgrade functions in `owners`, according to the value's stamp."""
+    """Return whether all upgrade functions in `owners` have already been applied to a saved value.
+
+    The answer comes from `stamp`, a text saved beside the value that records how many upgrades were applied.
+    """
     return all(count_in(stamp, owner) == len(upgrades) for owner, upgrades in owners.items() if upgrades)
 
 
 def objects_in(value: Any) -> dict[int, tuple[object, str]]:
     """Return a map from the `id` of each JSON object within a value to that object and its JSON text.
 
-    Call this before an upgrade function runs, and store the result in `Run.as_saved`. The texts later show which
-    objects the upgrade has left unchanged. The value's stamp, which records the classes that wrote it, stays valid for
-    those.
+    Call this before an upgrade function runs, and store the result in `Run.as_saved`. A comparison with the texts later
+    shows which objects the upgrade has left unchanged. That matters because the value's stamp (the record of which
+    classes wrote it) is still true only for the unchanged objects.
     """
     return {id(part): (part, write_json(part)) for _, part in parts_of(value) if isinstance(part, dict)}
 
@@ -107,10 +111,11 @@ def _lacking(cls: type, owners: Owners, stamp: str | None) -> Sequence[Upgrade]:
 
 
 def _versions(value: Any, upgrades: Sequence[Upgrade], names: Collection[str]) -> Iterator[tuple[Any, list[Upgrade]]]:
-    """Yield the possible upgraded forms of a value, for a caller that does not know which upgrades it has had.
+    """Yield the candidate results of upgrading a saved value, when it is unknown how many upgrades it has had already.
 
-    The first form applies only the last upgrade function, the next form the last two, and so on. Each form comes with
-    the list of upgrades that it skips.
+    The first candidate applies only the last upgrade function, the next candidate the last two, and so on. Each is
+    yielded together with the earlier upgrades, which it assumes to be applied already. A candidate is left out if an
+    upgrade fails, or if the result equals `value`.
     """
     for done in reversed(range(len(upgrades))):
         with suppress(Misfit):
@@ -122,10 +127,11 @@ def _versions(value: Any, upgrades: Sequence[Upgrade], names: Collection[str]) -
 
 
 def _applied(fields: Any, upgrade: Upgrade, names: Collection[str]) -> Any:
-    """Return an upgraded copy of the fields.
+    """Run an upgrade function on a copy of the fields, and return the result.
 
     Raises:
-        Misfit: The upgrade fails, or overwrites values without reading them, which suggests that it has already run.
+        Misfit: The function fails, or it seems to have been applied to these fields before. The sign for the latter is
+            that it overwrites existing values without reading them.
     """
     result, blindly = upgraded(deepcopy(fields), upgrade, names), None
     if (rest := _without_changes(fields, result)) != fields:

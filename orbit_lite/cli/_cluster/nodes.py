@@ -209,7 +209,10 @@ def _directory(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
 
 
 def _certificate(samples: Iterable[Sample]) -> Iterator[tuple[str, str]]:
-    """Yield the label and text of `status`'s line about the node's certificate, if it has one."""
+    """Yield the line about the certificate's expiry that the command `status` prints, as (label, text).
+
+    Yield nothing if the node has no certificate.
+    """
     for sample in samples:
         if sample.name == "orbit_tls_cert_expiry_seconds" and isinstance(sample.value, float):
             yield "certificate", f"valid for {duration(sample.value)}" if sample.value > 0 else "EXPIRED"

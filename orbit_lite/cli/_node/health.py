@@ -61,9 +61,9 @@ def health(*, service: str, watch: bool, endpoint: str, timeout: float, as_json:
 
 
 def _served_endpoint() -> str | None:
-    """Return the address at which `serve` would listen, given this machine's settings.
+    """Return the address at which the command `serve` would listen, given this machine's settings.
 
-    Return None if that is the default address, or if the command's options name a node.
+    Return None if that is the default address, or if the user has chosen a node by --endpoint or --cluster-file.
     """
     if names_node():
         return None

@@ -143,9 +143,10 @@ def serve_node(
 
 
 def _config_of(loaded: LoadedConfig, project: Project | None) -> NodeConfig:
-    """Return the node's configuration: the user's settings, plus the project's additions if there is a project.
+    """Return the node's configuration: the user's settings, completed by `project` if one is given.
 
-    A project's node hosts the project's actors. It uses the project's folder if its state would be only in memory.
+    A project is an application that embeds `serve`, such as a Django project. It adds its actors to the configuration.
+    If the node would otherwise keep its state only in memory, the project's folder becomes the data folder.
     """
     if project is None:
         return loaded.config

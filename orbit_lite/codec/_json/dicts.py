@@ -69,8 +69,8 @@ class DictWriter:
         """Return the message as a dict.
 
         Args:
-            around: the classes of the enclosing messages. They stop the defaults of a recursive message from nesting
-                without end.
+            around: the classes of the messages that enclose this one. They matter when unset fields are written with
+                their defaults: a message type that contains itself would otherwise be expanded without end.
         """
         cls = type(message)
         columns = self._columns.get(cls) or self._columns_of(cls)
@@ -183,9 +183,10 @@ _WRITER = Writer(False, known_class)
 
 
 def _short_way(field: FieldPlan) -> tuple[type | None, Callable[[Any], Any] | None]:
-    """Return the fast path for a field: the class of its usual values, and the function that converts them for JSON.
+    """Return the pair (class, function) with which a field's values are quickly converted to JSON.
 
-    The class is None if there is no fast path. The function is None if the values need no conversion.
+    A value of exactly that class is passed to the function, and other values take the general, slower path. The class
+    is None if the field has no fast path. The function is None if the values need no conversion.
     """
     if origin_of(field.cls) in (*_PLAIN, pb.Any, pb.FieldMask, pb.NullValue):
         return None, None
@@ -205,9 +206,10 @@ def _short_way(field: FieldPlan) -> tuple[type | None, Callable[[Any], Any] | No
 
 
 def _is_chosen(member: FieldPlan, state: Mapping[str, Any]) -> bool:
-    """Return whether a field is the member of its oneof that is set.
+    """Return whether `member` is the field that is currently set in its oneof.
 
-    The field's value does not show this, because a constructor may have stored values for several members.
+    `state` is the message's `__dict__`. Having a value there is not enough, because a constructor may have stored
+    values for several fields of the oneof.
     """
     return bool(state["_group_current"][member.oneof] == member.name)
 
@@ -280,10 +282,13 @@ class DictReader:
         self._reader = Reader()
 
     def read(self, cls: type[Any], given: Mapping[str, Any], state: Mapping[str, Any] | None = None) -> dict[str, Any]:
-        """Convert a dict to field values for a message of class `cls`, by field name. Raises ValueError.
+        """Convert the dict `given` to the field values of a message of class `cls`. Return them by field name.
+
+        Raises ValueError if the dict does not fit the class.
 
         Args:
-            state: the fields of an existing message. New sub-messages are merged with the sub-messages there.
+            state: the fields of an existing message that is being updated. If it already has a sub-message that `given`
+                also sets, the two sub-messages are merged.
         """
         if not hasattr(given, "items"):
             raise leaves.unexpected("a dict", given)

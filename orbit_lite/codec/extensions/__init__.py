@@ -87,7 +87,10 @@ class Extension(Generic[_Extended, _Value]):
             message._unknown_fields = others
 
     def _read(self, message: _Extended) -> Any:
-        """Decode the message's unknown fields as a *holder*, a message whose only field `value` is this extension."""
+        """Decode this extension from the message's unknown fields, where its bytes are stored.
+
+        Return a helper message whose only field, `value`, is declared like the extension.
+        """
         if _full_name_of(type(message)) != self._extended:
             raise TypeError(f"{self._full_name} extends {self._extended}, not {type(message).__name__}")
         return decode(self._holder, message._unknown_fields)

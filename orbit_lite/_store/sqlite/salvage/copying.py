@@ -118,7 +118,10 @@ class Copy:
         self._compare_records(names)
 
     def _compare_records(self, names: Mapping[int, str]) -> None:
-        """Find lost or renamed records, by comparing the copied records with the table's index and the saved count.
+        """Find the records that were lost in a damaged file, or whose actor's name is corrupt, and note them as losses.
+
+        The copied records are compared with SQLite's index of the table, and with the number of records in the file's
+        metadata.
 
         Args:
             names: The actor of each copied record, by rowid.

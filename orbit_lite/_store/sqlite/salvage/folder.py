@@ -74,8 +74,9 @@ def _index(saved: SavedHead | None) -> int:
 def _best_file(folder: Path, log: SalvagedLog) -> Iterator[tuple[PageFile | None, SavedHead | None]]:
     """Open the best records file to salvage, and yield it with its metadata.
 
-    That is usually the current file. But if the log cannot bring the current file up to date, a file that a node has
-    set aside as damaged is preferred, provided that it has later entries.
+    The folder may have two: the current file, and a previous file that a node has renamed because it was damaged.
+    Usually the current file is chosen. The renamed file is chosen if the log lacks entries that the current file needs
+    to catch up, and the renamed file is more up to date.
     """
     with ExitStack() as opened:
         files = [_open(folder / name, opened) for name in (FILE, ASIDE) if any(folder.glob(f"{name}*"))]
@@ -96,7 +97,10 @@ def _is_new(saved: SavedHead | None) -> bool:
 
 
 def _open(path: Path, opened: ExitStack) -> tuple[PageFile, SavedHead | None]:
-    """Open a records file and read its metadata. Ignore its -wal file if that dates from another moment."""
+    """Open a records file, and return it with its metadata.
+
+    Its -wal file is ignored if the two files do not belong together, as when they were copied at different times.
+    """
     file = opened.enter_context(closing(PageFile(path)))
     if file.application == APPLICATION:
         check_format(str(path), max(file.version, 1), VERSION)
