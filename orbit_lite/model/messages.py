@@ -87,7 +87,7 @@ Target: TypeAlias = Unicast | RoutedUnicast
 
 @dataclass(frozen=True, slots=True)
 class ErrorContent:
-    """A failure of the stream, not of one invocation."""
+    """The content of a message which reports that a whole stream of actor calls has failed, and not just one call."""
 
     description: str
 
@@ -127,8 +127,11 @@ class InvocationRequest:
 def is_internal(request: InvocationRequest) -> bool:
     """Return whether the request is of a kind that only nodes may send, and clients may not.
 
-    These are scheduled calls and the calls that they cause, the prepare requests of a two-phase commit, and the calls
-    that control workflows.
+    The internal kinds are:
+
+    - scheduled calls, and any call that an actor makes while it runs a scheduled call;
+    - the prepare requests of a two-phase commit;
+    - the calls that control workflows.
     """
     return is_scheduled(request.call_id) or request.method in (PREPARE, WORKFLOW)
 
@@ -142,7 +145,12 @@ class InvocationResponse:
 
 @dataclass(frozen=True, slots=True)
 class InvocationError:
-    """The invocation failed: an error's text form, and the implementation that wrote it."""
+    """The answer to an invocation that has failed.
+
+    Attributes:
+        description: the error, as text.
+        platform: the software that has written the error: "orbit-lite", or "orbit-server" for Orbit-RS.
+    """
 
     description: str
     platform: str = PLATFORM

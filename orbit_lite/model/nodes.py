@@ -71,7 +71,7 @@ class NodeLease:
 
 @dataclass(frozen=True, slots=True)
 class AddressableLease:
-    """The node where an actor lives, and until when (aware UTC datetimes)."""
+    """A lease that assigns an actor to a node for a limited time. Its times are timezone-aware UTC datetimes."""
 
     reference: AddressableReference
     node_id: NodeId

@@ -45,15 +45,18 @@ class TransactionContext:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Held:
-    """The lock and the uncommitted change that one attempt of a transaction has at one actor.
+    """The lock that one attempt of a transaction holds on an actor, and its uncommitted change to that actor.
+
+    The reply to each call within the transaction carries a `Held`.
 
     Attributes:
         home: the node that has locked the actor.
         lock: a number that identifies the attempt's locks on that node. If two replies from the node have different
             numbers, the node has lost the locks between those replies.
         change: the attempt's changes to the actor so far; None if the actor is not durable.
-        turn: the position of the call among the attempt's calls at the actor. Replies may arrive out of order, and the
-            highest `turn` has the latest `change`. It is 0 if the call failed, and so did not change the actor.
+        turn: numbers the attempt's calls to this actor, in the order in which they ran. Replies may arrive out of
+            order, so use the `change` of the reply with the highest `turn`. It is 0 if the call failed, and so did not
+            change the actor.
         flaw: a reason why the transaction must not commit, even if the transaction's function catches the call's error.
             Empty if there is none.
     """
@@ -152,15 +155,16 @@ class Resolution:
 
 @dataclass(frozen=True, slots=True)
 class TransactionView:
-    """A transaction as operators see it.
+    """A description of a transaction for operators, based on what one node knows about it.
 
     Attributes:
-        state: empty if only the coordinator knows the state.
+        state: the transaction's state, such as "committed". Empty if the node does not know the state, because only the
+            coordinator does.
         since: when the transaction began, as Unix time in milliseconds.
-        actors: the known participants.
+        actors: the actors that are known to take part in the transaction.
         waiting: the number of calls that wait for these actors.
-        is_in_doubt: whether actors of this cluster wait for an external coordinator's decision.
-        resolution: the decision of an operator, if there is one.
+        is_in_doubt: whether actors of this cluster wait for a coordinator outside the cluster to commit or abort.
+        resolution: an operator's decision to commit or abort the transaction, if there is one.
     """
 
     id: str
@@ -176,7 +180,7 @@ class TransactionView:
     def of(
         cls, attempt: TransactionContext, state: str, actors: tuple[AddressableReference, ...], waiting: int = 0
     ) -> TransactionView:
-        """Return the view of an attempt that this cluster coordinates."""
+        """Describe, for operators, one attempt of a transaction whose coordinator is a node of this cluster."""
         return cls(attempt.id, state, str(attempt.coordinator), attempt.since, actors, waiting)
 
     @property
@@ -185,7 +189,7 @@ class TransactionView:
         return self.state not in ("committed", "aborted")
 
     def joined(self, other: TransactionView) -> TransactionView:
-        """Merge this view with another node's view of the same transaction."""
+        """Return a description of the transaction that combines this node's knowledge with another node's, `other`."""
         return replace(
             self,
             state=self.state or other.state,

@@ -69,11 +69,18 @@ class Homes(ActorResolver, Protocol):
         ...
 
     def awaited(self, addressable_type: str) -> str | None:
-        """Return why actors of this type cannot be placed at the moment, or None if nothing delays them."""
+        """Return the reason why actors of this type cannot be assigned to a node right now, or None if they can.
+
+        One such reason is that the cluster has no leader.
+        """
         ...
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
-        """Wait until this node knows all that the cluster had decided before the call, or at least about this actor."""
+        """Update this node's knowledge of where actors live, with all that the cluster decided before this call.
+
+        Args:
+            reference: if given, only the location of this actor needs to be updated.
+        """
         ...
 
 
@@ -187,8 +194,10 @@ class PassingHandler(Protocol):
         Use this only for a small invocation that no node has forwarded before.
 
         Returns:
-            An awaitable for the method's result. The caller must await it before it awaits anything else. Or None if
-            the fast path does not apply: nothing was sent, and the caller must call `handle` instead.
+            An awaitable for the result of the actor's method, if the invocation was forwarded. The caller must await it
+            before it awaits anything else.
+
+            None if the fast path does not apply. Nothing was sent then, and the caller must call `handle` instead.
         """
         ...
 
@@ -204,7 +213,8 @@ class TransactionHandler(Protocol):
         """Return the state and the participants of a transaction, or None if this node does not know the transaction.
 
         Args:
-            transaction_id: only the field `id` of the `TransactionId`, without the coordinator's name.
+            transaction_id: the field `id` of the transaction's `TransactionId`. A full `TransactionId` also names the
+                coordinator, which is left out here.
         """
         ...
 

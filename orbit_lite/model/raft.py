@@ -62,7 +62,7 @@ class CoordinatorAssignment:
 
 @dataclass(frozen=True, slots=True)
 class NodeJoin:
-    """Written by Orbit-RS: the node joined the cluster."""
+    """A log command which records that a node has joined the cluster. Orbit-RS writes such commands."""
 
     node: NodeId
 

@@ -68,7 +68,10 @@ def is_scheduled(call_id: str) -> bool:
 
 
 def delivery_of(call_id: str) -> tuple[int, int] | None:
-    """Return the number and due time of a scheduled call from the id of its delivery, or None for any other id."""
+    """Parse a call id that `delivery_id` has made for one attempt to run a scheduled call.
+
+    Return the number that identifies the scheduled call, and its due time. Return None for any other call id.
+    """
     match = _DELIVERY.fullmatch(call_id)  # no match: for example, a call made by the delivered one
     return None if match is None else (int(match[1]), int(match[2]))
 
@@ -78,10 +81,10 @@ class LaterCall:
     """A call that an actor has scheduled, to be made when it is due.
 
     Attributes:
-        name: unique among the scheduled calls of one actor.
-        arguments: a JSON array.
-        due: Unix time in milliseconds.
-        every: how the call repeats, in the form that `schedule` reads; empty for a single call.
+        name: identifies the call among the calls that the same actor has scheduled.
+        arguments: the call's arguments, as a JSON array.
+        due: when to make the call, as Unix time in milliseconds.
+        every: a text that says how the call repeats, such as a cron expression. Empty if the call is made only once.
     """
 
     name: str
@@ -94,10 +97,11 @@ class LaterCall:
 
 @dataclass(frozen=True, slots=True)
 class RecordedCall:
-    """A scheduled call as the cluster stores it.
+    """A scheduled call, together with what the cluster has recorded about the attempts to run it.
 
     Attributes:
-        at: when it is tried next, as Unix time in milliseconds; None if it is parked after too many failed attempts.
+        at: the time of the next attempt, as Unix time in milliseconds. None if the call has failed too often, and waits
+            for an operator to retry it.
         problem: how the last attempt failed; empty if none has failed.
     """
 
@@ -109,16 +113,16 @@ class RecordedCall:
 
 @dataclass(slots=True, unsafe_hash=True)  # see `InvocationRequest`
 class Life:
-    """The result of claiming an actor: the epoch of its new activation, and the contents of its saved record.
+    """The result of `Records.claim`, with which an activation takes over an actor: its epoch and the saved record.
 
     Attributes:
         version: the number of commits to the record; 0 if there is no record.
         state: the state as the actor's class wrote it; None if none is saved.
-        repeated: the results of calls that arrived twice in earlier activations, by call id. It has the latest
-            `MOST_REPEATED` such results at most, and none older than `ANSWERS_KEPT` seconds.
-        spaces: a summary of each of the actor's spaces, by name. A space is the set of rows of one of the actor's
-            collections. A space is left out if it has no rows and no metadata (`Space.floor`, `Space.header`).
-        index_keys: the actor's keys in indexes, as they are stored.
+        repeated: the results of calls that reached earlier activations twice, by call id. Only the latest
+            `MOST_REPEATED` such results are included, and only if they are at most `ANSWERS_KEPT` seconds old.
+        spaces: a summary, such as the number of rows, of each collection that the actor stores as rows, by name. A
+            collection is left out if it has no rows and no metadata (`Space.floor`, `Space.header`).
+        index_keys: the keys under which indexes list the actor, in their stored form.
     """
 
     epoch: int
@@ -148,11 +152,14 @@ class Extent(NamedTuple):
 
 
 class Carried(NamedTuple):
-    """A change that a transaction's participant has encoded. The coordinator copies the bytes into its log entry.
+    """A change to an actor, in the encoded form in which a transaction's participant sends it to the coordinator.
+
+    The coordinator copies the bytes as they are into the log entry that commits the transaction.
 
     Attributes:
-        extent: the change's counts and sizes, for the limits.
-        unpack: decodes the bytes.
+        packed: the encoded change.
+        extent: the change's counts and sizes, which are checked against the limits of a transaction.
+        unpack: decodes `packed`.
     """
 
     packed: bytes
@@ -164,26 +171,27 @@ class Carried(NamedTuple):
 class Change:
     """What a commit does to one actor.
 
-    An activation begins with a *claim* (`Records.claim`), which gives it a new epoch and the actor's saved record.
+    Each activation of the actor begins with `Records.claim`, which returns a new epoch and the actor's saved record.
 
     Attributes:
-        epoch: the epoch of the actor's activation.
+        epoch: the epoch of the activation that makes the change.
         read: the version of the record on which the change builds.
         version: the record's version after the change. It equals `read` if the actor was only read. The commit then
             only checks that the record still has that version.
         state: the new state. None deletes the record and its rows, and ends the activation. Saved `answers` remain.
-        answers: the results of calls, by call id, so that `Records.answer` can answer a retry. A `Failure` stands for
-            a failed call, and for a result that is too large for a log entry. A claim does not return these results,
-            because an actor may have millions of them.
-        repeated: the results of the few calls that arrived twice. A claim returns these results to each later
-            activation. The first attempt of such a call may still be in flight, and must not run when it arrives.
+        answers: the results of calls, by call id, so that `Records.answer` can answer a retry. A `Failure` is saved in
+            place of the result if the call has failed, or if the result is too large for a log entry. `claim` does not
+            return these results, because an actor may have millions of them.
+        repeated: the results of the few calls that arrived twice. A delayed attempt of such a call may still reach a
+            later activation, and must not run again there. So `claim` returns these results to each later activation.
         later: calls to schedule. Each replaces the scheduled call of the same name.
         cancelled: the names of scheduled calls to drop.
-        spaces: the changes to the rows of the actor's collections, by the name of each collection's set of rows.
-            A change that has any must raise `version`.
-        index_keys: if `version` is raised, all index keys that the actor has afterwards. Otherwise the change is a
-            *fill*, which replaces the actor's keys only in the indexes that these keys name. A fill needs no claim: it
-            may use the epoch and version from a `SavedActor`, which a read returns.
+        spaces: the changes to the collections that the actor stores as rows, by name. If there are any, `version` must
+            be greater than `read`.
+        index_keys: the keys under which indexes list the actor. If `version` is greater than `read`, these keys replace
+            all of the actor's keys. Otherwise the change is a *fill*: it replaces the actor's keys only in the indexes
+            to which these keys belong. A fill needs no `claim`. It may use the epoch and version of a `SavedActor` that
+            `Records.read` has returned.
     """
 
     actor: AddressableReference
@@ -253,8 +261,8 @@ class ChangeSet:
         begun: the log index that this node had applied when this attempt of the transaction began. The commit is
             refused if a log entry after that index has aborted the transaction.
         nested: the transactions that ran inside this transaction. Each has its own id, `result` and `begun`, which are
-            saved and checked in the same way. If members run a release that lacks nested transactions, the commit is
-            refused, and a retry does not help.
+            treated like those of the outer transaction. If there are any, and a member runs an older release that does
+            not support them, the commit is refused. Retrying such a commit does not help.
     """
 
     changes: Sequence[Change]
@@ -302,8 +310,10 @@ class Records(Protocol):
     def index(self) -> int:
         """The log index to use as `ChangeSet.begun` for a transaction that begins now.
 
-        It may be lower than the log's latest index. That is safe, because an abort that is written from now on still
-        gets a higher index, and so still prevents the transaction's commit.
+        A transaction's commit is refused if a log entry after `begun` has aborted the transaction.
+
+        This index may lag behind the end of the log, which is safe. Any abort that is written from now on gets a higher
+        index, and so prevents the commit.
         """
         ...
 
@@ -339,21 +349,26 @@ class Records(Protocol):
         ...
 
     async def _peek(self, actor: AddressableReference) -> Life | None:
-        """Return the actor's latest epoch and record as far as this node knows, without calling `claim`.
+        """Read the actor's latest epoch and saved record as far as this node knows, without taking the actor over.
 
-        For a new actor, which has no record and was never claimed, the epoch is the placeholder `UNCLAIMED`.
+        Unlike `claim`, this starts no new epoch. If the actor is new (it has no record, and `claim` was never called
+        for it), the epoch in the result is the placeholder `UNCLAIMED`.
 
         Returns:
-            None if the caller must use `claim` instead. That is so if an operator or a two-phase commit has locked the
-            actor. It is also so if the actor is new, and some member runs a release that lacks `_create`.
+            The epoch and the record, or None if the caller must use `claim` instead. The result is None if an operator
+            or a two-phase commit has locked the actor. It is also None for a new actor while some member runs an older
+            release, which does not support creating an actor with `_create`.
         """
         ...
 
     async def _create(self, change: Change) -> int:
-        """Commit the first change of a new actor without calling `claim` first, and return the actor's epoch.
+        """Commit the first change of a new actor, and return the epoch that the actor's activation gets.
 
-        The change must have the placeholder `UNCLAIMED` as its epoch. It is refused if the actor is not new after all:
-        the actor has a record, has been claimed, or has a saved result for one of the calls in the change.
+        Normally an activation must call `claim` to get its epoch before it commits. This method saves that step, so the
+        change must have the placeholder `UNCLAIMED` as its epoch.
+
+        The change is refused if the actor is not new after all. That is so if the actor has a record, if `claim` was
+        called for it, or if the result of one of the calls in the change is saved already.
 
         Raises the same errors as `commit`.
         """
@@ -396,15 +411,16 @@ class Records(Protocol):
         ...
 
     async def read(self, questions: Sequence[Question], *, is_fresh: bool = False) -> Sequence[Page]:
-        """Read actors' rows or saved actors. Return one page of results for each query in `questions`.
+        """Run queries for saved actors, or for the rows of an actor's collections. Return one page of results for each.
 
         All pages show the records as they were at the same moment.
 
         Args:
+            questions: the queries.
             is_fresh: make sure that the pages include every commit that any node has acknowledged.
 
         Raises:
-            CommitRefused: a query for an actor's rows names an epoch whose activation has ended.
+            CommitRefused: a query for an actor's rows comes from an activation that has ended, as its epoch shows.
         """
         ...
 

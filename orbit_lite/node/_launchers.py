@@ -19,8 +19,9 @@ class KnownLaunchers(Launchers):
     """Records which caller has started a workflow run, and executes the run's code under that caller's identity.
 
     Attributes:
-        cluster: the current name of this cluster. A saved identity contains a cluster's name, too, which is replaced by
-            this name. The two may differ if the run was restored from a backup or imported from another cluster.
+        cluster: the current name of this cluster. The identity that is saved with a run includes a cluster's name. That
+            name may be another one, if the run was restored from a backup or imported from another cluster. So the run
+            executes under the saved identity with `cluster` as its cluster's name.
     """
 
     cluster: str

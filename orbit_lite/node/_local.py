@@ -65,9 +65,9 @@ class Peers(OtherNodes, Protocol):
 
 
 class LocalNode:
-    """The base of real and simulated nodes: what a node's parts need to know about it, from its start to its stop.
+    """The base class of real and simulated nodes. It holds the facts about a node that the node's components share.
 
-    `Wiring` sets `actors` and `peers`.
+    The attributes `actors` and `peers` are set later, by `Wiring`, which builds those components.
     """
 
     actors: ActorSystem
@@ -142,10 +142,12 @@ class LocalNode:
         return Announcement(self._listed_info, self.config.cluster_id, self.incarnation)
 
     def refuse_to_run(self, reason: OrbitError) -> None:
-        """Stop a node that cannot take part in its cluster: `serve_forever` raises the reason.
+        """Report that this node cannot take part in its cluster, and ask it to stop.
 
-        A node that is embedded in a program must not end that program. It logs the reason, and fails its health checks
-        from now on.
+        If the node runs in `serve_forever`, that call raises `reason`.
+
+        Otherwise the node is embedded in a program, which it must not end. The node then logs `reason`, and fails its
+        health checks from now on.
         """
         if self._is_embedded and self._refusal is None:
             _log.error("%s: %s: %s", self.node_id, NEEDS_RESTART, reason.message, extra={"code": reason.orb_code})

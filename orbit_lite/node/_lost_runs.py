@@ -26,10 +26,11 @@ _EARLIER_RELEASES: Final = (None, "3", "4")
 def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
     """Return the component of a node that finds workflow runs which this shard should be executing, but is not.
 
-    A running run may have a *dormant recovery*: a scheduled call that names the run's shard, and never falls due by
-    itself. The component regularly looks for dormant recoveries that name this shard but belong to no executing run.
+    While a shard executes a run, the run may have a *dormant recovery*. That is a scheduled call which would resume the
+    run, but which never falls due by itself. It records which shard executes the run. The component regularly looks for
+    such calls that name this shard, although the shard is not executing their runs.
 
-    Calling this function also allows the shard's runs to use dormant recoveries.
+    As a side effect, this function allows the shard's workflow engine to write dormant recoveries.
     """
     engine = actors._workflows.engine
     shared = actors._shared
@@ -60,12 +61,12 @@ def own_recoveries_part(actors: ActorSystem, records: Records) -> Part:
 
 
 def orphans_part(node_id: NodeId, directory: Directory, records: Records, *, has_database: bool) -> Part:
-    """Return the component of a node that restarts the workflow runs of nodes that have left the cluster.
+    """Return the component of a node that resumes the workflow runs of nodes that have left the cluster.
 
-    A running run may have a *dormant recovery*: a scheduled call that resumes the run, but never falls due by itself.
-    The component makes these calls due for the runs of departed nodes.
+    While a node executes a run, the run may have a *dormant recovery*. That is a scheduled call which would resume the
+    run, but which never falls due by itself. When the node has left, the component makes these calls due.
 
-    Only one member does this work: the member with the lowest id among those that support dormant recoveries.
+    Only one member does this work: the member with the lowest id among those whose release supports dormant recoveries.
     """
     tasks = Tasks()
     news = asyncio.Event()

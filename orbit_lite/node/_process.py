@@ -56,10 +56,10 @@ def invited(config: NodeConfig) -> NodeConfig:
 
 
 async def _ask_for_token(url: str, file: Path) -> JoinToken:
-    """Ask the node at `url` for a token with which one voter can join.
+    """Ask the node at `url` for a single-use join token, with which a new node can join its cluster as a voter.
 
     Args:
-        file: the cluster file on this machine, which has the credentials.
+        file: a file on this machine with credentials for that cluster, which authenticate the request.
     """
     async with ConnectionPool(ssl=credentials_of(file)[1]) as pool:
         client = EnrolmentClient(pool.channel(url))

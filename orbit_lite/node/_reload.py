@@ -40,7 +40,11 @@ class ProgramFiles:
         self._folders: set[Path] = set()
 
     def add_failure(self, error: BaseException | None) -> None:
-        """Also watch the folders of the files in an error's traceback: a module that fails does not stay loaded."""
+        """After the program has failed to start, also watch the folders of the source files in the error's traceback.
+
+        Normally only the files of loaded modules are watched. That would miss a module whose import has failed, because
+        Python does not keep such a module loaded.
+        """
         files: list[str] = []
         while error is not None:
             files += [frame.filename for frame in traceback.extract_tb(error.__traceback__)]
@@ -113,7 +117,7 @@ class Reloader:
             self._watcher.join()
 
     def wait_after(self, error: BaseException) -> None:
-        """After the program has failed to start, wait until a file changes, and then replace the process."""
+        """After the program has failed to start with `error`, wait until a source file changes. Then restart it."""
         self.files.add_failure(error)
         self._tell(_WAITS)
         self._has_ended.set()

@@ -69,10 +69,11 @@ def import_actors(module: str) -> ModuleType:
 
 
 def describe_failure(error: BaseException, function: str = "<module>") -> str:
-    """Describe an error on one line: its text, file, line number and code.
+    """Describe an error on one line: its message, and the file, line number and source line where it occurred.
 
     Args:
-        function: the name of the user's function. The last frame with this name gives the place.
+        function: the name of the user's function in which the error occurred. The location is taken from the
+            traceback's innermost frame of a function with this name.
     """
     what = traceback.format_exception_only(error)[-1].strip()
     if isinstance(error, SyntaxError):
@@ -102,8 +103,8 @@ class Setup:
     A setup function gets a registry, and registers actor classes in it.
 
     Args:
-        entries: setup functions, or their names as `module:function`. A string without ":" names only a module, and is
-            skipped. So the node's setting `actor_modules` can be passed as it is.
+        entries: setup functions, or their names as `module:function`. Strings without ":" are skipped. This lets the
+            caller pass the whole setting `actor_modules`, which mixes such names with plain module names.
         register: called for each class that a setup function registers, with the class and its constructor's arguments.
     """
 

@@ -162,9 +162,10 @@ class Wiring(Generic[_Hosting]):
         return Feeders(node.registry, fed).part
 
     def _is_held(self) -> bool:
-        """Return whether the node must not start workflow runs by itself.
+        """Return whether this node must hold off starting workflow runs on its own initiative.
 
-        It must not while a restore has paused the runs, or while the node is behind the Raft log.
+        That is so while runs are paused after a restore from a backup, and while this node is still catching up with
+        the Raft log.
         """
         return self.raft is not None and (self.raft.holds_calls or self._is_behind)
 
@@ -190,7 +191,7 @@ class Wiring(Generic[_Hosting]):
 
     @property
     def parts(self) -> Parts:
-        """All components of the node that this object has built. A simulated node needs no other components."""
+        """All components that this `Wiring` has built for its node. They suffice for a simulated node."""
         return Parts(*self.foundation, *self.work)
 
     @property
@@ -215,7 +216,11 @@ class Wiring(Generic[_Hosting]):
         }
 
     def is_cut_off(self) -> bool:
-        """Return whether the node has lost its lease, and cannot serve through other members either."""
+        """Return whether the node can serve no calls at all.
+
+        That is so if it has lost its lease (its permission to run actors), and is not passing its requests to other
+        members either.
+        """
         return self.membership.has_lost_lease and not (self._fallback is not None and self._fallback.asks_others)
 
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:

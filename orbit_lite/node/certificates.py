@@ -112,7 +112,11 @@ def _had_cluster(folder: Path) -> bool:
 
 
 def with_cluster_file(config: NodeConfig) -> NodeConfig:
-    """Return the configuration merged with its cluster file: the node's name, its cluster, and the other nodes."""
+    """Return the configuration, completed from the file of credentials that its setting `cluster_file` names.
+
+    The file supplies the node's id and the cluster's id. It also supplies the addresses to join, unless `join` is set.
+    For a file that all nodes share, see `_as_replica`.
+    """
     if config.cluster_file is None:
         return config
     file = ClusterFile.read(config.cluster_file)
@@ -154,9 +158,10 @@ def _origin_of(config: NodeConfig) -> Origin | None:
 
 
 def _as_restored(config: NodeConfig) -> NodeConfig:
-    """Return the configuration with the cluster id that a restore has chosen.
+    """If the node's data was restored from a backup, return the configuration with the restored cluster's new id.
 
-    The id is replaced only if the configuration has the default id, or an id from before the restore.
+    The configured cluster id is replaced only if it is "default", or an id that the cluster had before the restore. In
+    all other cases, the configuration is returned unchanged.
     """
     origin = _origin_of(config)
     if origin is None or config.cluster_id not in ("default", *origin.former_ids):
@@ -200,10 +205,11 @@ class Certificates:
             )
 
     def _standing_after(self, origin: Origin) -> Standing:
-        """Decide from where a node gets its certificates after its data was restored from a backup.
+        """Decide where a node gets its certificates if its data was restored from a backup.
 
-        A restore founds a new cluster. If the node's settings have a join token or a file of credentials, those belong
-        to the old cluster. So the node cannot use them to join.
+        The node either uses no certificates, or issues them itself as the founder of a new cluster. It never gets them
+        by joining, even if its settings have a join token or a file of credentials. Those belong to the cluster from
+        before the restore.
         """
         config = self._config
         if origin.cluster_id != config.cluster_id:
@@ -295,11 +301,10 @@ class Certificates:
             await asyncio.to_thread(self._renew_expired)
 
     def _check_founding(self, file: ClusterFile) -> None:
-        """Raise ConfigurationError if this node was a member of another cluster than the one that has issued `file`.
+        """Raise ConfigurationError if the new credentials in `file` are from another cluster than the node's old ones.
 
-        `file` has the node's new credentials. Its founding id is compared with that of the node's present credentials.
-        A founding id tells apart clusters of the same name. It changes if a cluster is founded anew, as by a restore
-        from a backup.
+        Two clusters may have the same name, so their founding ids are compared. A cluster gets that id when it is
+        founded, and a restore from a backup gives it a new id. Nothing is checked if this node was never a member.
         """
         is_member = self.file.exists() and _had_cluster(self.file.parent)
         if is_member and ClusterFile.read(self.file).founding != file.founding:
@@ -309,7 +314,10 @@ class Certificates:
         return self.file.exists() and ClusterFile.read(self.file).expires > time.time()
 
     def _founds_anew(self) -> bool:
-        """Return whether the node founds a new cluster with its old CA, after losing the other nodes."""
+        """Return whether this node founds a new cluster with the CA of its old cluster, whose other nodes are lost.
+
+        That is so if the node has a copy of the CA, and its settings name another cluster id than its credentials do.
+        """
         if self.standing is not Standing.MEMBER or not self.authority_file.exists():
             return False
         return ClusterFile.read(self.file)._cluster_id != self._config.cluster_id
@@ -354,12 +362,13 @@ class Certificates:
         self._sign_own(authority, origin.realm or realm, roots, origin.founding)
 
     def _sign_own(self, authority: Authority, realm: str, roots: tuple[str, ...], founding: str) -> None:
-        """Issue the node's own certificate, and write it as the node's cluster file.
+        """Issue this node's own certificate, and save it in the node's file of credentials (its cluster file).
 
         Args:
-            realm: the cluster's name in its certificates.
+            realm: the cluster name to write into the certificate's identity.
             roots: the CA certificates that the node trusts.
-            founding: the founding id of a restored cluster, or "".
+            founding: for a cluster that was restored from a backup, the id that tells it apart from other clusters of
+                the same name. Otherwise "".
         """
         authority.issue(
             replace(self._identity, cluster=realm),

@@ -291,11 +291,11 @@ class GrpcHosting(Hosting):
         return node_id in self._config.partners and all(view.node.id != node_id for view in self._members())
 
     def _caller(self, guard: Guard) -> tuple[str, str]:
-        """Return the name and the rights of the client that makes the current call.
+        """Return the name and the access rights of the client that makes the current call, both as text.
 
-        The id under which a client's transaction is saved is derived from these two texts. Older releases do not derive
-        ids, and would not find an outcome that is saved under a derived id. So while any reachable member runs such a
-        release, the rights are returned as "".
+        They serve to keep apart the transactions of different clients: a transaction's outcome is saved under an id
+        that is derived from these texts. Older releases use the client's transaction id as it is, and would not find
+        such an outcome. So while any reachable member runs such a release, the rights are returned as "".
         """
         name, rights = guard._client()
         is_early = rights and any(
@@ -323,13 +323,13 @@ class GrpcHosting(Hosting):
         return self._server
 
     def _refuse_strangers(self, call: ServerCall[Any, Any]) -> None:
-        """Raise an error for an incoming call that this node must not serve.
+        """Raise an error for an incoming gRPC call that this node must not serve.
 
-        A call is refused if the caller may not use the method, if it comes from a node of another cluster, or if it is
-        meant for another node. Nodes of other clusters may still call the methods by which they take part in
-        transactions.
+        A call is refused if the caller may not use the method, if it is meant for another node, or if it comes from a
+        node of another cluster. As an exception, nodes of other clusters may call the methods for transactions.
 
-        Clients and Orbit-RS nodes send no cluster name, so the check of the cluster does not apply to them.
+        A caller's cluster is known from the call's metadata. Clients and Orbit-RS nodes name no cluster there, so they
+        are never refused for belonging to another cluster.
         """
         if (guard := self._protection.guard) is not None:
             guard(call)
@@ -342,7 +342,11 @@ class GrpcHosting(Hosting):
         self.routes.membership.check(call)
 
     async def drain_calls(self, limit: float) -> DrainResult:
-        """Refuse new calls and transactions, and let those on Orbit-RS's streams finish within `limit` seconds."""
+        """Refuse new calls and transactions, and wait for the calls that have arrived on message streams.
+
+        These are the streams of Orbit-RS's protocol, each of which carries many actor calls. Their calls get `limit`
+        seconds to finish.
+        """
         self._calls.is_draining = True
         self._coordination.drain()
         self._subscriptions.drain()

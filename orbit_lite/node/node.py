@@ -164,7 +164,7 @@ class OrbitNode(LocalNode, ActorAccess):
         self._parts = self._list_parts()
 
     def _wire(self, machines: StateMachines) -> None:
-        """Connect the node's actors to its log and to gRPC."""
+        """Build the node's Raft consensus, directory, storage and actor system, and connect them to gRPC."""
         config, supervisor, protection = self.config, self.supervisor, self.protection
         host = partial(
             GrpcHosting,
@@ -214,7 +214,10 @@ class OrbitNode(LocalNode, ActorAccess):
             self.supervisor.tell_renewal()
 
     def _list_parts(self) -> Parts:
-        """Make the parts for administration and diagnosis, and return all parts in the order in which they start."""
+        """Return all components of the node, in the order in which they start.
+
+        The components for administration and diagnosis are created here. The others exist already.
+        """
         wiring, protection = self._wiring, self.protection
         examiner = self._examiner = Examiner(self, wiring.membership.examine)
         containment = self._containment = Containment(
@@ -342,7 +345,7 @@ class OrbitNode(LocalNode, ActorAccess):
         return self._hosting.in_flight
 
     async def take_in(self, announcement: Announcement, *, host: str = "") -> None:
-        """Admit a node that announces itself. Raises OrbitError when it cannot be a member."""
+        """Handle the announcement with which another node introduces itself. Raises OrbitError if it may not join."""
         await self._wiring.membership.take_in(announcement, host=host)
 
     async def invite(self, role: str = "voter", *, seconds: Duration = 86_400.0, once: bool = False) -> str:
@@ -409,11 +412,15 @@ class OrbitNode(LocalNode, ActorAccess):
     # ------------------------------------------------------------ start
 
     async def start(self) -> None:
-        """Bind the port, serve, and join the members that the seeds know. Return when the node is ready for calls.
+        """Bind the port, start serving, and join the cluster. Return when the node is ready for calls.
 
-        Without consensus, the node waits at most 3 s for silent seeds, and retries them later. With consensus, the
-        first calls wait until the cluster has a leader. See `wait_for_members`. Raises IoError when the address cannot
-        be bound, ConfigurationError for actor modules that cannot be loaded.
+        A node without Raft contacts its seed nodes, and the members that they know. It waits at most 3 s for seeds that
+        do not answer, and retries them later. On a node with Raft, the first calls wait until the cluster has a leader.
+        To wait for other nodes, use `wait_for_members`.
+
+        Raises:
+            IoError: the address cannot be bound.
+            ConfigurationError: an actor module cannot be loaded.
         """
         if self.state is not NodeState.NEW:
             raise ConfigurationError(

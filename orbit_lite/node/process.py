@@ -27,7 +27,10 @@ def shard_count(setting: int | str, cgroup: Path = Path("/sys/fs/cgroup")) -> in
 
 
 def process_samples() -> Iterator[Sample]:
-    """Yield versions, CPU time, and memory where the system has /proc."""
+    """Yield this process's metrics: the versions of the library and of Python, the CPU time, and the memory in use.
+
+    The memory is left out on a system without /proc.
+    """
     python = f"{platform.python_implementation()} {platform.python_version()}"
     yield Sample("orbit_build_info", 1, {"version": orbit_lite.__version__, "python": python})
     yield Sample("process_cpu_seconds_total", time.process_time())
@@ -42,10 +45,12 @@ class OneStart:
     A node with Raft opens its SQLite files when it is created, and SQLite damages a database whose connection is used
     after a fork. So only the process that created such a node may start it.
 
-    A node without Raft may be started by any one process, which sets a flag in shared memory. A second copy must not
-    run, even after the first has stopped. It would use the same incarnation and call ids, so the cluster would mistake
-    its changes for repeats and drop them. This limit does not apply to a node without a database, directory or seed
-    nodes.
+    A node without Raft may be started by any one of the processes, which then sets a flag in shared memory. No second
+    process may start it, even after the first has stopped. Both would have the same incarnation (the number that
+    identifies one start of a node) and use the same call ids. So the cluster would mistake the second process's changes
+    for retries, and drop them.
+
+    A node that has no Raft, database, external directory or seed nodes may be started by any number of processes.
     """
 
     def __init__(self, config: NodeConfig) -> None:
@@ -54,7 +59,7 @@ class OneStart:
         self._has_started = None if config.raft or is_alone else mmap.mmap(-1, 1)
 
     def take(self) -> None:
-        """Note the start. Raises ConfigurationError if this process must not start the node."""
+        """Record that this process starts the node. Raises ConfigurationError if this process must not start it."""
         if self._only_in not in (None, os.getpid()):
             raise _refusal("its files are open in the parent")
         if self._has_started is not None:

@@ -108,7 +108,10 @@ def proposal(machine: object, data: bytes | None, kind: str | None) -> tuple[str
 
 
 def snapshot_pieces(machine: StateMachine, write: Callable[[], bytes]) -> Iterable[bytes]:
-    """Adapt a deprecated `snapshot()` that returned a function: return an iterator that calls the function lazily."""
+    """Support a state machine whose `snapshot()` returns a function, `write`, instead of bytes. That is deprecated.
+
+    Warn, and return an iterator that calls `write` when it is first read, and yields the result.
+    """
 
     def pieces() -> Iterator[bytes]:
         yield write()

@@ -23,7 +23,11 @@ _MAX_WAITING: Final = 4
 
 
 async def unless_stalled(pieces: AsyncGenerator[T, None]) -> AsyncGenerator[T, None]:
-    """Yield from `pieces`, but close it if the caller pauses for `_MAX_STALL`. The next read raises TimeoutError."""
+    """Yield the items of `pieces`, as long as the consumer keeps reading.
+
+    If the consumer does not ask for the next item within `_MAX_STALL` seconds, `pieces` is closed. The consumer's next
+    read then raises TimeoutError.
+    """
     loop = asyncio.get_running_loop()
     closing: list[asyncio.Task[None]] = []
 

@@ -197,7 +197,7 @@ class RaftConsensus:
 
     @property
     def founding(self) -> str:
-        """The id that tells this cluster from others of the same name; empty until this node knows it."""
+        """The id that distinguishes this cluster from other clusters of the same name; "" until this node knows it."""
         return "" if self._driver is None else self._driver.core.log.configuration.founding
 
     @property
@@ -541,9 +541,15 @@ class RaftConsensus:
         return replace(self.peers.introduction(), lacks=self.lacks)
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Raise ClusterMismatch unless a calling node is a member, or known members list it as a member.
+        """Check that the node `node_id`, which has sent a request to this node, belongs to the cluster.
 
-        Raises WipedNode if the caller has lost its log store, and an OrbitError if this node has left consensus.
+        Args:
+            store: the name of the log store that the sender says it has.
+
+        Raises:
+            ClusterMismatch: neither this node nor any member that it knows lists the sender as a member.
+            WipedNode: the sender has lost its log store.
+            OrbitError: this node has left consensus.
         """
         self._running().peers.admit(node_id, store)
 
@@ -555,14 +561,18 @@ class RaftConsensus:
         return self.core.confirmed_by(node_id)
 
     async def meet(self, node_id: NodeId, store: str) -> None:
-        """Remember the store of a member that calls for the first time; see `Peers.meet`."""
+        """Verify and remember which log store a member has, when that member calls this node. See `Peers.meet`.
+
+        This lets the node notice later if the member has lost its store.
+        """
         await self.peers.meet(node_id, store)
 
     @old_calls.remember_peer
     async def remember_peer(self, node_id: NodeId, store: str) -> None:
         """Save durably which log store a member has. No other store is accepted until the member is removed.
 
-        If two different stores are reported at once, the first is kept: see `store.peers`. Non-members are ignored.
+        If two concurrent calls name different stores, the earlier call wins. `LogStore.peers` shows which store was
+        saved. The call has no effect if `node_id` is not a member.
         """
         peers = self.peers
         try:

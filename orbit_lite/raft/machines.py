@@ -59,7 +59,10 @@ _VERSIONS = 100
 
 
 class _Version:
-    """A state machine without state, whose first entry records that the cluster uses a new command version."""
+    """An empty state machine that stands for one version of another machine's commands, such as `ledger.v2`.
+
+    The first log entry for this empty machine records that the cluster has begun to use that version.
+    """
 
     def apply(self, index: int, data: bytes) -> bytes:
         return _NOTHING
@@ -223,7 +226,7 @@ class Machines:
 
     @property
     def sessions(self) -> Sessions:
-        """The client sessions, as of `index`."""
+        """The table of clients' recent results, by which retries are recognised, as of the last applied entry."""
         return self._sessions
 
     def check_end(self, last_index: int) -> None:
@@ -310,8 +313,9 @@ class Machines:
 
         Args:
             configuration: the configuration in force at the last applied entry.
-            for_first_release: use the format that this library's first release (f0ac31c) can read. Each machine that
-                this release knows is then included even if it is unused, and its state is not split into pieces.
+            for_first_release: use the format that this library's first release (f0ac31c) can read. The snapshot then
+                includes each state machine that the first release knows, even if it has never had a command. The state
+                of such a machine is written as one piece.
 
         Raises:
             InternalError: a machine has failed.

@@ -208,7 +208,10 @@ class LeaderWork:
         return self.is_running() and self.core.role is Role.LEADER and self.core.term == term
 
     async def _serve(self, term: int, first_index: int) -> None:
-        """Run the work of one term, and return when it has ended."""
+        """Call the user's function `work` for one term of leadership, and return when that call has ended.
+
+        The call begins once the entry at `first_index` is applied. It is cancelled if this node stops leading.
+        """
         is_deposed = False
 
         async def call() -> None:

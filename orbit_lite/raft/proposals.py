@@ -137,10 +137,11 @@ class Proposals:
             _settle(result, index, term, outcome)
 
     def recognise(self, command: object, outcome: bytes | OrbitError) -> None:
-        """Complete a waiting proposal with `outcome` if the command that was just applied is that proposal's command.
+        """If `command`, which was just applied, is one that this node has forwarded, give `outcome` to its proposer.
 
-        This works only for the proposals in `batches`. Their commands name their author and have a number, so they are
-        unique. Such a proposal need not wait until the leader has reported its log index.
+        Normally a proposal is matched to its result by its log index, which the leader must report first. Matching the
+        command itself saves that wait. It works only for the commands in `batches`. Those are unique, because each
+        carries its author's name and a sequence number.
         """
         for proposal, batch in self.batches.items():
             if batch == command:

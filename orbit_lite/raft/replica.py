@@ -145,8 +145,8 @@ class Replica:
 
         Entries pile up while a snapshot is being restored, or while a state machine is slow.
 
-        If the node has fetched a state machine's state from another member, the entries that this state includes do not
-        count. The node can finish restoring that state only once its log has those entries, so it must not refuse them.
+        The node may be restoring a state machine from a copy that another member has sent. That restore can finish only
+        once this node's log has all the entries that the copy includes. So those entries do not count toward the limit.
         """
         if not self.is_behind and self._time_left > 0:
             return
@@ -202,10 +202,13 @@ class Replica:
     # ------------------------------------------------------------ snapshots of this node's state
 
     def begin_snapshot(self) -> None:
-        """Start a snapshot, unless nothing is new, `hold_log` is active, or another snapshot is written or restored.
+        """Start to write a snapshot in the background. Raises InternalError if a state machine fails.
 
-        A snapshot of ours must not overwrite a newer snapshot from the leader, which would leave a gap before the log.
-        Raises InternalError if a state machine fails.
+        Do nothing if no entry was applied since the last snapshot, if `hold_log` has paused snapshots, or if another
+        snapshot is being written or restored.
+
+        That other snapshot may be a newer one from the leader. Overwriting it would leave a gap between this node's
+        snapshot and the first entry of its log.
         """
         index = self.machines.index
         is_new = index != self._snapshot_index and not self.is_behind and not self.holders

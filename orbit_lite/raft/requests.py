@@ -168,8 +168,8 @@ class Requests:
     async def propose_once(self, kind: str, data: bytes, sessions: OwnSessions, deadline: float) -> bytes:
         """Replicate a command whose caller has passed no `client` and `seq`, and return its result.
 
-        The node supplies both from one of its own `sessions`. By them, the cluster recognises a retry of the command,
-        and so applies it only once.
+        The node takes a client name and a sequence number from its own `sessions`. The cluster uses that pair to
+        recognise a retry of the command, and so applies the command only once.
         """
         while True:
             session = sessions.with_room()
@@ -184,9 +184,10 @@ class Requests:
                 session.end(seq)
 
     async def introduce(self, kind: str, deadline: float) -> None:
-        """Commit an empty entry for a state machine that has had no entry yet, to put that machine into use.
+        """Commit an empty entry for the state machine `kind`, unless that machine has had an entry already.
 
-        A second such entry does no harm, so a lost proposal is retried.
+        From its first entry on, a machine counts as in use, and every member must have it. If the outcome of the
+        proposal is unknown, it is retried, because a second empty entry does no harm.
         """
         while kind not in self._driver.replica.machines.used:
             try:

@@ -126,9 +126,9 @@ class Sessions:
         """Return the table of sessions as bytes. Equal tables give equal bytes.
 
         Args:
-            for_first_release: use the format that this library's first release (f0ac31c) can read. That format has no
-                room for the log index of each session's last entry. So this flag is ignored once the table records
-                those indices.
+            for_first_release: use the format that this library's first release (f0ac31c) can read. That format cannot
+                store the log index of each session's last entry. If the table has such indices, this flag is therefore
+                ignored, and the current format is used.
         """
         is_old = for_first_release and not self.has_indices
         count = len(self._sessions)
@@ -174,7 +174,8 @@ class Sessions:
 class FirstSeen:
     """Remembers, for each client, what the commit index was when this node first saw a proposal of that client.
 
-    `RaftConsensus.propose` uses that index as the default for its argument `since`.
+    `RaftConsensus.propose` uses that index as the default for its argument `since`. By `since`, the cluster tells a new
+    client from a client that it has forgotten.
 
     Args:
         limit: the most clients to remember.
@@ -216,19 +217,24 @@ class OwnSession:
 
     @property
     def has_room(self) -> bool:
-        """Whether another proposal may begin without pushing the oldest pending one out of the session's WINDOW."""
+        """Whether this session can take another proposal.
+
+        The cluster remembers only the last `WINDOW` results of a session. The oldest pending proposal must stay among
+        them, so that a retry of it is recognised.
+        """
         for begun, _ in self._pending.values():
             return self._begun - begun < WINDOW
         return True
 
     def begin(self, table: Sessions, commit: int) -> tuple[int, int]:
-        """Return the arguments `seq` and `since` for a new proposal. Call `end` when it will not be retried any more.
+        """Return the arguments `seq` and `since` for a new proposal. Call `end` once it will not be retried any more.
 
-        `since` is the commit index from when the session's oldest pending proposal began, and not the current index.
+        The cluster may forget a session. When a proposal of an unknown session arrives, the cluster judges by `since`
+        whether the session is new or forgotten.
 
-        The reason is that the cluster may have forgotten this session. A later `since` would make it look like a new
-        session, and the cluster would create it again, empty. A retry of the oldest pending proposal would then be
-        applied a second time.
+        `since` is the commit index at the start of this session's oldest pending proposal. With the current commit
+        index, a forgotten session would look new, and the cluster would create it again without its results. A retry of
+        the oldest pending proposal would then be applied a second time.
 
         Args:
             commit: the node's commit index.
@@ -253,8 +259,8 @@ class OwnSessions:
     One session can have only a limited number of pending proposals. The pool adds a session when all are full.
 
     Args:
-        gap: a random number of 40 bits. Each session skips this many sequence numbers when it starts, to avoid the
-            numbers that the node has used before its restart.
+        gap: a random number of 40 bits. Each session starts this far above the last sequence number that it is known to
+            have used. That way it does not reuse a number from before the node's restart.
     """
 
     def __init__(self, node: str, gap: int) -> None:

@@ -146,6 +146,9 @@ class StoreThread(Executor):
 
 
 def _places_work(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether the event loop overrides `run_in_executor`, as a loop with virtual time does. False for uvloop."""
+    """Return whether the loop is an asyncio loop that overrides `run_in_executor`, as a loop with virtual time does.
+
+    The result is False for uvloop, which is not derived from asyncio's `BaseEventLoop`.
+    """
     base = asyncio.BaseEventLoop
     return isinstance(loop, base) and type(loop).run_in_executor is not base.run_in_executor

@@ -82,9 +82,9 @@ class StateSource:
         self._sending = 0
 
     def send(self, name: str, index: int) -> AsyncGenerator[StatePiece, None]:
-        """Yield a state machine's state, which contains at least the entry at index.
+        """Yield the state of the state machine `name` in pieces. The state includes all log entries up to `index`.
 
-        Raises ClusterError if there is none.
+        Raises ClusterError if this node has no such state.
         """
         return unless_stalled(self._send(name, index))
 
@@ -172,7 +172,9 @@ class StateFetcher:
         return self._waits
 
     async def fetch(self, name: str, machine: LargeStateMachine, last: int) -> None:
-        """Ask the other members until one has sent the state machine's state with the entry `last`, and restore it.
+        """Copy the state of a state machine from another member, and restore `machine` from it.
+
+        The state must include the log entry at index `last`. This keeps asking the members until one has sent it.
 
         Raises StoreCorrupt when there is no other member, and InternalError when the machine fails.
         """
@@ -287,7 +289,7 @@ class _Arrival:
         self._message = StatePiece(0)  # the latest one, whose data nobody has got yet
 
     async def begin(self) -> None:
-        """Wait until the member says which state it sends. Raises OrbitError, OSError."""
+        """Wait until the sender names the last log entry that its state includes. Raises OrbitError, OSError."""
         self._message = await self._next()
 
     async def pieces(self, before_last: Callable[[], Awaitable[None]]) -> AsyncGenerator[bytes, None]:

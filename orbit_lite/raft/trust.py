@@ -116,17 +116,21 @@ def store_name(store_id: str, life: str) -> str:
 
 
 def without_future(store: str) -> str:
-    """Return the store name to remember for a member that was found to run on an outdated copy of its log store.
+    """Return a store name that, once remembered for a member, makes this node refuse that member's log store for good.
 
-    A store's name includes its incarnation, a number that grows at each start, and peers refuse a lower number than
-    they remember. The returned name has a higher number than any real start can reach. So that store is refused for
-    good.
+    This is for a member that was found to run on an outdated copy of its store.
+
+    A store's name includes its incarnation, a number that grows at each start. A node refuses a member whose number is
+    lower than the remembered one. The returned name has a higher number than any real store can reach.
     """
     return store_name(_parts(store)[0], f"{_NO_INCARNATION}-")
 
 
 def _parts(store: str) -> tuple[str, int, str]:
-    """Split a store's name into its id, its incarnation's number (0 if it has none) and the random part."""
+    """Split a log store's name, which has the form `ID/NUMBER-RANDOM`, into those three parts.
+
+    NUMBER grows each time that the store is opened. A name of any other form gives (name, 0, "").
+    """
     store_id, slash, incarnation = store.rpartition("/")
     number, dash, random_part = incarnation.partition("-")
     if slash and dash and number.isascii() and number.isdigit() and len(number) <= _INCARNATION_DIGITS:
@@ -276,10 +280,14 @@ def check_receiver(metadata: Said, node_id: NodeId, store: str) -> None:
 
 
 def check_peer(said: Introduction, cluster_id: str, expected: NodeId, remembered: str | None) -> None:
-    """Check that an introduction comes from the expected node, cluster and store. Raises ClusterMismatch, WipedNode.
+    """Check that a peer's self-description `said` names the expected cluster, node and log store.
 
     Args:
-        remembered: the store that the node had before, if known.
+        remembered: the name of the log store that the peer had before, if known.
+
+    Raises:
+        ClusterMismatch: the peer is another node, belongs to another cluster, or names no store.
+        WipedNode: the peer has lost its store, or runs on an outdated copy of it.
     """
     if said.cluster_id != cluster_id:
         raise ClusterMismatch(f"{expected}: it is of cluster {quote(said.cluster_id)!r}, this is {cluster_id!r}")

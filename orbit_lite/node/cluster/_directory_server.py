@@ -27,7 +27,7 @@ class DirectoryServer(Protocol):
     store: Store
 
     def store_for_thread(self) -> AbstractAsyncContextManager[Store]:
-        """Return a context manager that gives a separate `Store` of the same keys, for another thread's event loop."""
+        """Return a context manager that opens a second `Store` on the same data, for use in another thread's loop."""
         ...
 
     async def examine(self) -> Sequence[Contact]:
@@ -49,7 +49,10 @@ def connect(url: str, config: NodeConfig) -> DirectoryServer:
 
 
 def place_of(url: str) -> str:
-    """Return the part of the URL that says where the keys are, without the login. Raises ConfigurationError."""
+    """Return the URL of an etcd or PostgreSQL directory without its user name and password.
+
+    The result still says where the directory's data is stored. Raises ConfigurationError.
+    """
     if url.startswith(DATABASE_SCHEMES):
         address = _address_of(url)
         return f"postgresql://{address}?schema={address.schema}" if address.schema else f"postgresql://{address}"

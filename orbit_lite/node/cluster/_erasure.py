@@ -66,12 +66,13 @@ class Eraser:
         await self._tasks.cancel()
 
     async def erase_now(self) -> str:
-        """Erase all data that was deleted before this call, and the saved answers of deleted actors.
+        """Erase from this member's files all traces of the data that was deleted before this call.
 
-        The work goes on if the caller is cancelled.
+        That includes the results of calls to deleted actors, which the cluster has saved to answer retries. The work
+        goes on if the caller is cancelled.
 
         Returns:
-            What prevented the erasure, or "" on success.
+            The reason why the erasure has failed, or "" on success.
         """
         problem = "the node stops, or has failed: see its log"
 
@@ -163,9 +164,10 @@ class Eraser:
         return ""
 
     def _has_follower_before(self, index: int) -> bool:
-        """Return whether a responsive follower still lacks the entry at `index`.
+        """Return whether a follower that has answered recently still lacks the log entry at `index`.
 
-        If the log dropped that entry, the follower would have to copy all records again.
+        If the log were compacted past that entry now, the follower could not catch up from the log. It would have to
+        copy all actors' records from another member.
         """
         silence = self._consensus.core.config.election_timeout_min
         return any(one.match_index < index and one.silence < silence for one in self._consensus.status().followers)

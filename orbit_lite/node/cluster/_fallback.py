@@ -290,7 +290,11 @@ class Fallback:
             await asyncio.sleep(_PAUSE)
 
     async def _ask_for_home(self, addressable: AddressableReference) -> NodeId | None:
-        """Return the actor's home as another member knows it, or None if the call must wait."""
+        """Ask another member on which node the actor lives, and return that node.
+
+        Return None if the call to the actor must wait until this node has caught up with the Raft log. That is so, for
+        example, if the actor lives on this node.
+        """
         try:
             home, url = await self.others.find_home(addressable)
         except AddressableNotFound:
@@ -349,7 +353,10 @@ class _Log:
 
 
 class FallbackJournal(HoldingJournal):
-    """A journal that commits and reads through another member while this node has left consensus or is behind."""
+    """A `Journal` (which commits and reads actors' records) that can pass its requests to another member.
+
+    It does so while this node's own Raft log is unusable: after the node has left consensus, or while it lags behind.
+    """
 
     def __init__(self, raft: NodeConsensus, fallback: Fallback, **options: Any) -> None:
         self._fallback = fallback
@@ -395,8 +402,9 @@ class FallbackJournal(HoldingJournal):
     async def _only_here(self, ask: Callable[..., Awaitable[_Answer]], *arguments: object) -> _Answer:
         """Call `ask(*arguments)` on this node's own records, without falling back to another member.
 
-        This is for requests that a node makes only for the actors that it hosts. A node that has left consensus must
-        host none. It raises a retryable StoreFailed instead, so that the actor's caller tries another node.
+        This is for requests that a node makes only on behalf of actors that it hosts. A node that has left consensus
+        must not host actors. On such a node, this method raises a retryable StoreFailed, so that the actor's caller
+        tries another node.
         """
         try:
             if not self._fallback.check():

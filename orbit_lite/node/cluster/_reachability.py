@@ -73,10 +73,11 @@ class Reachability:
         return others[-_WITNESSES:]
 
     async def _ask_round(self) -> str | None:
-        """Ask a few members to call this node back.
+        """Ask a few members whether they can reach this node.
 
         Returns:
-            "" if a member reaches this node, the reason if those that have tried do not, or None if none has reported.
+            "" if at least one member can reach it. A description of the failure if members have tried, and none has
+            succeeded. None if no member has reported an attempt.
         """
         name = str(self._node.node_id)
         failure = None

@@ -30,10 +30,13 @@ _LONELY_LOOKS: Final = 10
 
 
 class SavingWatch:
-    """Reports whether this node can save in the database, and gives up its actors if only other members can.
+    """Watches whether this node can write to the database, and tells the other members.
+
+    If this node cannot write but another member can, this node gives up its durable actors.
 
     Args:
-        withhold: tells the cluster whether to keep actors away from this node.
+        withhold: called with True to keep the cluster from placing durable actors on this node, and with False to allow
+            that again.
     """
 
     def __init__(
@@ -72,10 +75,10 @@ class SavingWatch:
                 self._withhold(True)
 
     async def second_others(self) -> NoReturn:
-        """Keep testing the database with a write while any member reports that it cannot save. Runs until cancelled.
+        """While any member reports that it cannot write to the database, keep testing whether this node can.
 
-        An idle node writes nothing. Without these tests it would not notice an outage, and would still report that it
-        can save.
+        Each test is a write. An idle node makes no other writes, so it would not notice an outage, and would keep
+        reporting that it can write. Runs until cancelled.
         """
         directory = self._membership.directory
         while True:
@@ -88,7 +91,10 @@ class SavingWatch:
                 await directory.next_change()
 
     def _has_substitute(self) -> bool:
-        """Return whether another member can save actors of a type that this node hosts."""
+        """Return whether another member could take over durable actors from this node.
+
+        That member must be active, report that it can write to the database, and host one of this node's durable types.
+        """
         directory = self._membership.directory
         registry = self._node.registry
         definitions = filter(None, map(registry.get, registry.types))

@@ -65,10 +65,10 @@ class Timekeeper:
                         await self._directory.next_change()
 
     async def catch_up(self) -> None:
-        """Wait until this node knows the time of at least half of the members whose clocks it follows.
+        """Wait until at least half of the members that this node asks for their time have answered.
 
-        If too few have answered so far, ask the others now. Also return once all those requests have ended, as by a
-        timeout.
+        If too few have answered so far, ask the others now. Stop waiting once all these requests have ended, even if
+        too many of them have failed or timed out.
         """
         peers = self._peers()
         unknown = peers.keys() - self._answered
@@ -88,9 +88,10 @@ class Timekeeper:
         return {name: urls[name] for name in chosen}
 
     async def _read(self, peers: Mapping[NodeId, str]) -> None:
-        """Read the peers' clocks whose readings are old.
+        """Ask each of `peers` for its time, unless it has answered recently.
 
-        After this node's clock has jumped, read all of them, because they may have jumped, too.
+        If this node's wall clock has jumped since the last call, ask all of them, because their clocks may have jumped,
+        too.
         """
         now, base = asyncio.get_running_loop().time(), unix_ms() - monotonic_ms()
         since = math.inf if abs(base - self._own_base) > TOLERANCE_MS else now - _INTERVAL
@@ -103,7 +104,10 @@ class Timekeeper:
         self._report()
 
     async def _ask(self, name: NodeId, url: str) -> None:
-        """Read one member's clock over a separate connection, so that no trace, breaker or waiting call interferes."""
+        """Ask one member for its time, and record the answer.
+
+        The request uses a connection of its own, so that tracing, circuit breakers and queued calls do not affect it.
+        """
         try:
             async with asyncio.timeout(_PATIENCE), self._pool.reserve(url) as channel:
                 await channel.connect()

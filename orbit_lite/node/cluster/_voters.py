@@ -44,14 +44,16 @@ def next_voter(voters: int, followers: Iterable[FollowerStatus]) -> NodeId | Non
 
 
 class Voters:
-    """Promotes new nodes to voters, if that lets the cluster survive the loss of one more node. Only the leader acts.
+    """Promotes learners to voters whenever the cluster can then survive the loss of one more node.
 
-    Two voters are no safer than one: the loss of either stops the cluster. So nodes are promoted in pairs, and the
-    number of voters grows from one to three, five and seven. A cluster of one keeps running when a second node joins
-    and leaves. Other nodes stay learners, which also host actors. Operators can promote any member.
+    Only the leader promotes. Two voters are no safer than one, because the loss of either stops the cluster. So
+    learners are promoted in pairs, and the number of voters grows from one to three, five and seven. The second node of
+    a cluster thus stays a learner, and can leave again without stopping the first.
+
+    Nodes that stay learners host actors, too. An operator can promote any of them by hand.
 
     Args:
-        may_vote: returns whether a node was admitted as a voter.
+        may_vote: returns whether a node's invitation to the cluster allows it to become a voter.
     """
 
     def __init__(self, consensus: RaftConsensus, *, may_vote: Callable[[NodeId], bool]) -> None:
@@ -93,7 +95,11 @@ class Voters:
         return self._reasons.get(node_id, "")
 
     def warnings(self) -> tuple[str, ...]:
-        """Return a warning if the cluster has too few voters. The leader adds a warning for each stalled follower."""
+        """Return warnings about the Raft members.
+
+        There is one if the cluster has too few voters. On the leader, there is also one for each follower that answers
+        heartbeats, but accepts no log entries.
+        """
         consensus = self._consensus
         followers = consensus.status().followers if consensus.is_leader() else ()
         warnings = [describe_stall(follower.node_id, follower.stall) for follower in followers if follower.stall]

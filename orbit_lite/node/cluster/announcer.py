@@ -52,14 +52,15 @@ _QUESTION = 1.5
 
 @dataclass(eq=False, repr=False)
 class Announcer:
-    """Announces this node to each of its peers regularly, with one task per peer, and records their answers.
+    """Regularly sends this node's description (an `Announcement`) to each known peer, and records their answers.
 
-    Call `start`, then `announce_now` whenever the node's status changes, then `close`.
+    Each peer has a task of its own. Call `start` first, `announce_now` whenever the node's status changes, and `close`
+    at the end.
 
     Attributes:
         describe: returns the node's current Announcement.
-        table: the table of members, into which the answers go.
-        interval: seconds between two announcements to one peer, jittered by a tenth.
+        table: the table of members, which is updated from the answers.
+        interval: seconds between two announcements to one peer. It varies at random by a tenth.
         changed: called with each node that joins, or whose actor types change.
         gone: called with each node that is dropped because it does not answer.
     """
@@ -105,7 +106,10 @@ class Announcer:
         self._tasks.spawn(self._run(peer), f"announce {endpoint}")
 
     def _learn(self, infos: Iterable[NodeInfo]) -> None:
-        """Add the addresses of nodes that a peer knows. Trust nothing else: each node describes itself."""
+        """Start announcing this node to the nodes that a peer has listed in `infos`.
+
+        Only their addresses are taken from the peer. Everything else about a node is learned from that node itself.
+        """
         unproven = sum(peer.node_id is None and not peer.is_seed for peer in self._peers.values())
         for info in infos:
             if unproven >= _MOST_UNPROVEN:

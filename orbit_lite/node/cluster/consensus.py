@@ -67,13 +67,14 @@ _FEW = 8
 
 
 class ReplicatedState:
-    """The built-in state machines of a node's Raft log: directory, records, commit decisions and restores.
+    """Holds the built-in state machines of a node's Raft log.
 
-    A node has all of them even if it uses only some, because other members may write to them.
+    They keep the directory of actors, the actors' saved records, the decisions of two-phase commits, and the restores
+    from backups. A node has all of them even if it uses only some, because other members may write to them.
 
     Attributes:
-        consensus: applies the log to `machines`. The caller sets it.
-        transport: None if the log is simulated.
+        consensus: the Raft node that applies the log to these machines. The caller must set this attribute.
+        transport: carries Raft's RPCs; None in a simulation.
     """
 
     consensus: RaftConsensus
@@ -151,7 +152,7 @@ def _check_folder(folder: Path, config: NodeConfig) -> str:
 
 
 class NodeConsensus(ReplicatedState):
-    """Runs Raft on one node. `part` starts and stops it."""
+    """Runs Raft on one node. The attribute `part` is the component through which the node starts and stops Raft."""
 
     transport: GrpcRaftTransport
 
@@ -265,7 +266,7 @@ class NodeConsensus(ReplicatedState):
                 consensus._notify(node_id)
 
     def _services(self) -> list[Any]:
-        """Return the services for peers and operators."""
+        """Return the gRPC services of Raft: those that other nodes call, and the one with which operators manage it."""
         admin = RaftAdminService(
             self.consensus,
             allow_remote=self._config.allow_remote_drain,

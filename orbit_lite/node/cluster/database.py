@@ -117,9 +117,10 @@ class PostgresStorage(Storage):
         return self._store.problem
 
     async def propose(self, machine: str, data: bytes, *, version: int = 1, timeout: float | None = None) -> bytes:
-        """Apply an entry to the database, and return the reply. This implements `Log`.
+        """Apply a command to the records in the database, and return its result. This implements `Log`.
 
-        Raises ConfigurationError if two nodes could run the same actor, since one would answer from stale state.
+        Raises ConfigurationError if the cluster has several members, but no consensus on where each actor lives. Two
+        nodes could then run the same actor, and one of them would answer calls from outdated state.
         """
         if not self._membership.agrees_on_homes and len(self._membership.directory.members()) > 1:
             raise ConfigurationError(
@@ -304,14 +305,14 @@ class PostgresStorage(Storage):
 
 
 class SchemaLease:
-    """Refuses to start a node if its database schema is in use by a cluster that has a different directory.
+    """Keeps a node from starting while another cluster, with a different directory of actors, uses its database schema.
 
     The two clusters would not know of each other, and would run the same actors.
 
     The lease is one row in the database, which names a member and that member's directory. Every member renews the row,
-    so it expires only after the whole cluster has stopped. A cluster can therefore switch to another directory by
-    simply stopping and starting again. A node checks the row only when it starts, so the lease never stops a running
-    node.
+    so it expires only after the whole cluster has stopped. To switch a cluster to another directory, it is therefore
+    enough to stop all nodes and start them again. A node checks the row only when it starts, so the lease never stops a
+    running node.
 
     Args:
         url: the URL of the node's directory.

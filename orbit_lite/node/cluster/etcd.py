@@ -43,11 +43,13 @@ _MOST_CONTACTS = 16
 
 
 class EtcdMembership(Membership):
-    """The `Membership` of a node whose directory is in etcd or PostgreSQL. It is also that directory's `Host`.
+    """The `Membership` of a node whose directory of actors is in etcd or PostgreSQL.
+
+    It also implements `Host`, the interface through which the directory gets what it needs from its node.
 
     Args:
         url: the value of the setting `directory`.
-        identity: returns the text that identifies the node's records; see `Storage.identity`.
+        identity: returns a text that identifies where the node saves its actors' records; see `Storage.identity`.
     """
 
     directory: EtcdDirectory
@@ -94,7 +96,9 @@ class EtcdMembership(Membership):
     # ------------------------------------------------------------ Membership
 
     def facts(self, facts: Facts) -> Facts:
-        """Add two facts to those about the node's readiness: whether it has a lease, and any directory problem.
+        """Return a copy of `facts`, from which the node's readiness is judged, with the state of the directory added.
+
+        The copy says whether the node has its lease (its permission to run actors), and what problem the directory has.
 
         The directory is split into partitions, each owned by one node. A problem with some partitions must not make all
         nodes unready, because the other partitions still work. So a node that was ready once stays ready while a
@@ -129,13 +133,14 @@ class EtcdMembership(Membership):
         return others if len(others) < _MOST_CONTACTS else ()
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the seed nodes, whose addresses are used for nodes that do not register."""
+        """Replace the seed nodes. They supply the addresses of nodes that are not registered in the directory."""
         self.directory.seeds = {**self._node.config.partners, **seeds}
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Raise ClusterError if a node that announces itself hosts actors.
+        """Handle the announcement with which another node introduces itself. Raise ClusterError if it hosts actors.
 
-        Such a node lacks the setting `directory`, so the same actors could run both there and in this cluster.
+        Only nodes without the setting `directory` send announcements. Such a node does not use this cluster's
+        directory, so the same actor could run both on that node and in this cluster.
         """
         if announcement.node.capabilities.addressable_types:
             raise ClusterError(
@@ -200,14 +205,14 @@ class EtcdMembership(Membership):
 
 
 class _RaftClaim:
-    """Keeps the members of one Raft group from using two different directories, which would let an actor run twice.
+    """Makes sure that all members of a Raft group use the same directory of actors. With two, an actor could run twice.
 
-    This is for a node with the setting `directory`, whose directory is on an external server. Members without that
-    setting use the directory in the Raft log.
+    A node with the setting `directory` uses an external directory, in etcd or PostgreSQL. A node without that setting
+    uses the built-in directory in the Raft log. This class runs on nodes with the setting.
 
-    The node registers in the Raft log's directory, too, but without actor types. It waits until no running member
-    relies on that directory. Then it records the URL of the external directory there. From then on, a member that
-    starts without the setting sees that URL, and refuses to run.
+    The node registers in the built-in directory, too, but as hosting no actor types. It waits until no running member
+    relies on the built-in directory. Then it adds the external directory's URL to its registration. From then on, a
+    member that starts without the setting sees that URL, and refuses to run.
     """
 
     def __init__(self, node: LocalNode, raft: ReplicatedState, url: str) -> None:
@@ -220,7 +225,7 @@ class _RaftClaim:
     def waits(self) -> str:
         """Why the node may not host actors, or "" if it may.
 
-        A node that has lost its Raft group must not host actors, because it could not save their state.
+        One reason is that the node has lost contact with its Raft group, so that it could not save its actors' state.
         """
         lost = "" if self.directory.has_lease else str(self.directory.failure or "it has lost its Raft group")
         return self._waits or lost

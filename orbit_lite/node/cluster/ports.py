@@ -31,7 +31,10 @@ class Membership(Protocol):
 
     @property
     def presence(self) -> Part:
-        """The component of the node that announces a drain before any work stops, so that it gets no more actors."""
+        """The component of the node that tells the cluster when the node begins to drain.
+
+        It does so before any work stops, so that the cluster places no more actors on the node.
+        """
         return Part("announcements", drain=self._retreat)
 
     async def _retreat(self, limit: float) -> None:
@@ -48,13 +51,17 @@ class Membership(Protocol):
         return False
 
     def facts(self, facts: Facts) -> Facts:
-        """Return a copy of the node's readiness facts, completed with what the directory knows."""
+        """Return a copy of `facts`, from which the node's readiness is judged, with the directory's state added."""
 
     def tell(self) -> None:
         """Notify the other nodes that this node's actor types have changed."""
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Admit a node that announces itself from this host. Raises OrbitError when it cannot be a member."""
+        """Handle the announcement with which another node introduces itself. Raise OrbitError to refuse that node.
+
+        Args:
+            host: the host from which the announcement came.
+        """
 
     async def examine(self) -> Sequence[Contact]:
         """Return the state of this node's connection to each server that keeps the directory, for diagnosis."""
@@ -73,8 +80,8 @@ class Storage(Protocol):
 
     Attributes:
         store: reads the saved records.
-        part: opens and closes the storage.
-        records: the journal through which actors commit their changes.
+        part: the component of the node that opens the storage at the node's start, and closes it at the end.
+        records: the object through which actors commit their changes.
     """
 
     store: Store
@@ -99,7 +106,7 @@ class Storage(Protocol):
         return ""
 
     def leads(self) -> bool:
-        """Return whether this node does the records' background work now, such as scheduled calls."""
+        """Return whether this node now does the background work on the records, such as running scheduled calls."""
         return not self.problem
 
     def is_left_to_stranger(self, schedule: str) -> bool:

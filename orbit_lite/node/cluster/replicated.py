@@ -34,7 +34,11 @@ _LONGEST_TICK = 1.0
 
 
 def directories_of(machine: DirectoryMachine) -> list[tuple[NodeId, str | None]]:
-    """Return the id and `DIRECTORY_TAG` of each running member. The tag is None if the member uses Raft's directory."""
+    """Return the id of each running member, together with the directory of actors that it uses.
+
+    The second item is the member's `DIRECTORY_TAG`: the URL of an external directory, or "" while the member waits to
+    use one. It is None if the member uses the directory in the Raft log.
+    """
     running = (record.info for record in machine.nodes.values() if record.info.status is not NodeStatus.STOPPED)
     return [(info.id, info.capabilities.tags.get(DIRECTORY_TAG)) for info in running]
 
@@ -78,13 +82,17 @@ class ReplicatedMembership(Membership):
 
     @property
     def presence(self) -> Part:
-        """The component of the node that registers it once its actors can run, and that later announces its drain."""
+        """The component that registers this node in the directory once the node is able to run actors.
+
+        When the node begins to drain, the component tells the cluster so.
+        """
         return Part("announcements", start=self.directory._may_register.set, drain=self._retreat)
 
     def facts(self, facts: Facts) -> Facts:
-        """Add to the facts about the node's readiness whether it has a lease.
+        """Return a copy of `facts`, from which the node's readiness is judged, with the directory's state added.
 
-        If a later process has taken the node's id, add that error, too.
+        The copy says whether the node has its lease (its permission to run actors). If a newer process has registered
+        under this node's id, the copy has that error, too.
         """
         return replace(facts, superseded=str(self.directory.failure or ""), has_lease=self.directory.has_lease)
 
@@ -93,7 +101,7 @@ class ReplicatedMembership(Membership):
         return self.directory._registration.lease.is_lost
 
     def tell(self) -> None:
-        """Register this node's current types."""
+        """Update this node's entry in the directory, so that it lists the actor types that the node hosts now."""
         self.directory.announce(self._describe())
 
     def _describe(self) -> NodeInfo:
@@ -115,7 +123,7 @@ class ReplicatedMembership(Membership):
         return [address for node_id, address in self._addresses().items() if node_id in voters]
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the seeds, whose addresses are used for nodes that do not register."""
+        """Replace the seed nodes. They supply the addresses of nodes that are not registered in the directory."""
         self.directory.set_seeds({**self._node.config.partners, **seeds})
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:

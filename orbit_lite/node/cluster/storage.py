@@ -55,10 +55,13 @@ class Memory:
 
 
 class MemoryStorage(Storage):
-    """The `Storage` of records in memory. It refuses to save once the node has other members.
+    """A `Storage` that keeps the records of durable actors in memory.
+
+    It refuses to save once the cluster has more than one member, because each member would have separate records.
 
     Args:
-        memory: records that outlast the node. With None, the records are lost when the node stops.
+        memory: an object in which a test keeps the records across restarts of the node. With None, the records are lost
+            when the node stops.
     """
 
     def __init__(self, node: LocalNode, directory: Directory, memory: Memory | None) -> None:
@@ -82,7 +85,10 @@ class MemoryStorage(Storage):
         self.part = Part("records", start=self._warn_of_durable_types, drain=self.records.drain, close=self._close)
 
     def _warn_of_durable_types(self) -> None:
-        """Warn once if the node hosts durable actor classes, whose state would be lost or refused."""
+        """Log one warning if the node hosts durable actor classes, although it has only memory for their state.
+
+        Either that state is lost when the node stops, or, if `data_dir` is set, calls to those actors are refused.
+        """
         if self._has_warned or not self._is_own or self._is_refused:
             return
         hosted = filter(None, map(self._registry.get, self._registry.types))
@@ -99,9 +105,10 @@ class MemoryStorage(Storage):
             )
 
     def _check_alone(self) -> None:
-        """Raise ConfigurationError if the state of durable actors must not be kept in this node's memory.
+        """Raise ConfigurationError if it would be wrong to keep the state of durable actors in this node's memory.
 
-        It must not if the user expects the state on disk, or if there are other members, each with separate records.
+        It is wrong if the node's settings show that the user expects the state to be on disk. It is also wrong if the
+        cluster has other members, because each member would have separate records.
         """
         if self._is_refused:
             raise ConfigurationError(NO_STORAGE)

@@ -55,21 +55,22 @@ class _Note:
         return not self.node_id
 
     def may_mean(self, config: NodeConfig, given: Path | None) -> bool:
-        """Return whether the user may have meant a node with `config` to use the data folder that this note records.
+        """Return whether the data folder in this note could be the one that the user intends for a node with `config`.
 
-        The answer is False if `config` names another cluster, or if `given` is not the end of that folder's path.
+        It cannot be if `config` names another cluster, or if the folder's path does not end with `given`.
 
         Args:
-            given: the relative `data_dir` that the user has chosen, if any.
+            given: the relative `data_dir` that the user has set, if any.
         """
         tail = () if given is None else tuple(part for part in given.parts if part != "..")
         parts = Path(self.folder).parts
         return config.cluster_id in (self.cluster_id, "default") and parts[len(parts) - len(tail) :] == tail
 
     def describes(self, config: NodeConfig) -> bool:
-        """Return whether `config` is for the node that has written this note. The caller has compared the ports.
+        """Return whether `config` belongs to the same node that has written this note.
 
-        If `config` has a node id, the ids must be equal. Otherwise both must list the same actor modules, at least one.
+        The caller must have checked already that the ports are equal. If `config` has a node id, it must equal the
+        note's. Otherwise `config` and the note must list the same actor modules, and that list must not be empty.
         """
         if config.node_id is not None:
             return str(config.node_id) == self.node_id
@@ -77,12 +78,13 @@ class _Note:
 
 
 def check_folder(config: NodeConfig) -> None:
-    """Raise ConfigurationError if a node would start without state, although its state is elsewhere on this machine.
+    """Raise ConfigurationError if a node would start empty, although it has state from an earlier run on this machine.
 
-    That happens if the node would found a new cluster in an empty folder, or would keep its state only in memory.
+    A node starts empty if it founds a new cluster in an empty folder, or if it keeps its state only in memory.
 
-    An absolute `data_dir` is always accepted. A relative `data_dir` is refused only if the path of the node's earlier
-    folder ends with it, which suggests that the node was started from the wrong working directory.
+    An absolute `data_dir` is always accepted. A relative `data_dir`, such as `data`, is refused only if the node's
+    earlier folder ends with that path, such as `/srv/shop/data`. The node was then probably started from the wrong
+    working directory.
 
     Args:
         config: the settings as `with_raft` returns them, before `identified` fills in `data_dir` and `node_id`.
@@ -98,7 +100,9 @@ def check_folder(config: NodeConfig) -> None:
 
 
 def check_project(config: NodeConfig, project: str, given: Path | None) -> None:
-    """Raise ConfigurationError if a project's node would start without the state that the project has used before.
+    """Raise ConfigurationError if the node of a user's project would start empty, although it has earlier state.
+
+    That state is in another data folder or in a database, as `remember_project` has recorded at an earlier start.
 
     Args:
         config: the settings as `with_raft` returns them, before `identified` fills in `data_dir` and `node_id`.
@@ -163,17 +167,22 @@ def _refusal(
 
 
 def remember_folder(config: NodeConfig) -> None:
-    """Write a note with the data folder of a node that has started. A failure is only logged.
+    """Record which data folder a node has started with, so that a later start with an empty folder can be refused.
+
+    A failure to write the record is only logged.
 
     Args:
-        config: the settings after `identified`.
+        config: the settings, with `data_dir` and `node_id` filled in by `identified`.
     """
     if config.port:
         _remember_folder(config, "")
 
 
 def remember_project(config: NodeConfig, project: str) -> None:
-    """Write notes with the data folder and the database of a project's node. A failure is only logged."""
+    """Record which data folder and database the node of a user's project uses, for `check_project` at later starts.
+
+    A failure to write the records is only logged.
+    """
     suffix = f"-{_hash(project)}"
     if config.raft:
         _remember_folder(config, suffix)
@@ -195,8 +204,9 @@ def _write(note: _Note, name: str, suffix: str, home: Path) -> None:
     Earlier notes whose file names begin with `name` are deleted.
 
     Args:
-        home: the folder in which the node works. If that folder is temporary, as in a test, no note is written, unless
-            the folder for notes is temporary, too.
+        home: the folder in which the node works. If it is inside the system's temporary folder, the node is taken to
+            belong to a test, and no note is written. The note is written even then if the notes themselves are kept
+            inside the temporary folder.
     """
     try:
         if _is_temporary(home) and not _is_temporary(_place()):
@@ -215,7 +225,10 @@ def _hash(text: str) -> str:
 
 
 def _notes(pattern: str) -> Iterator[_Note]:
-    """Yield the notes whose file names match a glob, newest first. Skip those whose folder lacks the node's log."""
+    """Yield the notes whose file names match a glob, newest first. A note records where a node keeps its state.
+
+    A note about a data folder is skipped if that folder no longer has the node's Raft log.
+    """
     try:
         files = sorted(_place().glob(pattern), key=lambda file: file.stat().st_mtime_ns, reverse=True)
     except (OSError, RuntimeError):

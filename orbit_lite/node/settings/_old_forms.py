@@ -77,7 +77,10 @@ def node_config(
 
 
 def own_timing(config: NodeConfig, name: str) -> float | None:
-    """Return the value of a Raft timing, or None if it equals the default of the `raft_profile`."""
+    """Return the value of the Raft timing `name`, such as a timeout, if it differs from its default; otherwise None.
+
+    The default depends on the deprecated setting `raft_profile`.
+    """
     profile = RaftConfig.orbit_rs() if config.raft_profile == "orbit-rs" else RaftConfig()
     value: float = getattr(config.consensus, name)
     return None if value == getattr(profile, name) else value

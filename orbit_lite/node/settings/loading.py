@@ -36,11 +36,11 @@ class Setting:
     """The description of one setting: its names, and the kind of its value.
 
     Attributes:
-        key: the dotted path in the configuration file.
-        attribute: the name in NodeConfig, as `section.field` within a section.
-        kind: reads and shows the value.
-        env: the environment variables. The first that is set wins.
-        fallback_env: variables that other programs set. The file overrides them.
+        key: the setting's dotted path in the configuration file.
+        attribute: the setting's name in NodeConfig. For a field of a nested section, it is `section.field`.
+        kind: parses and formats the value.
+        env: the environment variables for the setting. If several are set, the first in this tuple wins.
+        fallback_env: further environment variables, which other programs set. The configuration file overrides them.
         reloadable: whether a running node can take a new value.
     """
 
@@ -218,7 +218,10 @@ def _flatten(table: Mapping[str, object], file: Path, prefix: str = "") -> dict[
 
 
 def _build(found: Mapping[str, tuple[object, str]]) -> NodeConfig:
-    """Build the configuration. If a class rejects a field, its error names the field's key and origin."""
+    """Build a NodeConfig from `found`, which has each setting's value and origin, by key.
+
+    If a value is invalid, the ConfigurationError names the setting's key, and the file, variable or option that set it.
+    """
     keys = {setting.attribute: setting.key for setting in SETTINGS}
 
     def make(cls: type[Config], prefix: str) -> Any:

@@ -72,9 +72,10 @@ def identified(config: NodeConfig) -> NodeConfig:
 
 
 def holds_state(folder: Path) -> bool:
-    """Return whether a folder has a Raft log that may have been used.
+    """Return whether a folder has a Raft log that may hold data. A log that cannot be read counts, too.
 
-    An unused log does not count, because a node's first start creates the log before it saves the node's name.
+    A log without entries and without a term does not count. A node's first start creates such a log before it saves the
+    node's id. If that start is interrupted, the folder must still count as new.
     """
     log = raft_directory(folder)
     try:

@@ -54,7 +54,10 @@ def derived_seed_id(url: str) -> NodeId:
 
 
 def parse_seed(text: str) -> tuple[NodeId, str]:
-    """Read `ID@URL` or `URL`. Return the node's id (see `derived_seed_id`) and its endpoint. Raises ParseError."""
+    """Parse a seed node, written as `ID@URL` or `URL`, and return its id and its URL. Raises ParseError.
+
+    If the text has no id, `derived_seed_id` makes a provisional id from the URL.
+    """
     id_text, at, url_text = text.rpartition("@")
     endpoint = Endpoint.parse(url_text)
     if endpoint.path is not None:
@@ -153,7 +156,10 @@ def _read_directory(value: object) -> SecretUrl:
 
 
 def _read_host(value: object) -> str:
-    """Read an address to listen on, in the one spelling that all checks know: `::1` for `[::1]`, in lower case."""
+    """Parse the host name or IP address on which to listen, and normalize it, so that later checks can compare it.
+
+    A host name is converted to lower case, and an IPv6 address loses its brackets: `[::1]` becomes `::1`.
+    """
     if isinstance(value, str):
         host = value[1:-1] if value.startswith("[") and value.endswith("]") else value
         if host == "*" or isinstance(ip_of(host), ipaddress.IPv6Address):

@@ -50,7 +50,11 @@ def unpack(packed: Any) -> Any:
 
 @cache
 def _packer(kind: type) -> tuple[str, Callable[[Any], Any]]:
-    """Return the name of a type, and the function that returns the parts of its values."""
+    """Return how to send values of the type `kind` to another shard, as (name, function).
+
+    The name identifies the type in the message. The function splits a value into the items from which it can be
+    rebuilt, such as the fields of a dataclass.
+    """
     if kind in _COLLECTIONS.values():
         return kind.__name__, iter
     for name, (base, parts_of, _) in _OTHERS.items():

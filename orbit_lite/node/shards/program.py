@@ -51,7 +51,7 @@ class Copied:
 
 @dataclass(frozen=True, slots=True)
 class Registration:
-    """An actor class and the arguments of its constructor, each in the form that `export` returns."""
+    """An actor class and the arguments of its constructor, converted by `export` so that other shards can load them."""
 
     cls: object
     given: Mapping[str, object]

@@ -79,10 +79,10 @@ class Proxy:
         self.tick()
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Look up a node's address for the shard, which has not found that node in its own cache.
+        """Look up a node's address on behalf of the shard, whose own cache lacks that node.
 
-        If the node is a member, first send the shard the current list of members. That list has the membership token
-        that the shard's calls to the node must carry, to show that they come from within the cluster.
+        If the node is a member, first send the shard the current list of members. The shard needs that list to call the
+        node: each call must carry a token from the list, which shows that the call comes from within the cluster.
         """
         url = await self._directory.resolve_node(node_id)
         if any(view.node.id == node_id for view in self._directory.members()):
@@ -90,7 +90,11 @@ class Proxy:
         return url
 
     def detach(self) -> None:
-        """Give up all actors that were granted to a shard which has certainly ended. `release_lost` must follow."""
+        """Disconnect from a shard that has ended, and mark all actors that it was allowed to run as given up.
+
+        Call this only if the shard has certainly ended. Then call `release_lost`, which releases those actors in the
+        directory.
+        """
         for reference, epoch in self._granted.items():
             if epoch:
                 self._ownership.give_up(reference, epoch)
@@ -99,10 +103,10 @@ class Proxy:
         self._watched.clear()
 
     async def release_lost(self) -> None:
-        """Release a dead shard's actors in the directory, so that they can be placed anew. `detach` lists them.
+        """Release a dead shard's actors in the directory, so that they can be placed anew. Call `detach` first.
 
-        If a release fails, this method returns without an error. The release is tried again at the next call of this
-        method, or when the actor is next used.
+        If an actor cannot be released, this method returns without an error. The release is tried again at the next
+        call of this method, or when the actor is next used.
         """
         lost = self._ownership.given_up
         for start in range(0, len(lost), _RELEASED_AT_ONCE):
@@ -124,10 +128,10 @@ class Proxy:
     # ------------------------------------------------------------ keeping the shard up to date
 
     def tick(self) -> None:
-        """Extend the shard's lease, and revoke the shard's permission for actors that this node may no longer run.
+        """Extend the shard's lease, which is the time until which the shard may run actors at all.
 
-        Each call checks only a limited number of the shard's actors. Call this many times within the duration of one
-        lease.
+        Also check some of the shard's actors, and revoke its permission for those that this node may no longer run. One
+        call checks only a limited number of actors, so call this many times within the duration of one lease.
         """
         self._ticked = monotonic()
         self._clock_offset = self._ticked - asyncio.get_running_loop().time() - 0.001  # uvloop rounds down to that
@@ -209,7 +213,7 @@ class Proxy:
         self._tell("revoke", references)
 
     def check_awaited(self, addressable_type: str) -> None:
-        """Send the shard the reason why lookups of this actor type have to wait, or None if they need not."""
+        """Tell the shard why actors of this type cannot be assigned to a node right now, or send None if they can."""
         self._tell("set_awaited", addressable_type, self._directory.awaited(addressable_type))
 
     def ask_records(self, name: str, arguments: Iterable[object], options: Mapping[str, object]) -> object:
@@ -226,5 +230,5 @@ class Proxy:
         self._watched.add(transaction)
 
     def watch_only(self, transactions: set[str]) -> None:
-        """Stop telling the shard when transactions end, except for the transactions in this set."""
+        """Cancel the shard's requests (`watch`) to be told when transactions end, except those for `transactions`."""
         self._watched &= transactions

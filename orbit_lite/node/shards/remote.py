@@ -84,11 +84,12 @@ class RemoteDirectory:
         news.set()
 
     def trim(self, active: Collection[AddressableReference]) -> None:
-        """Free memory: clear the cache of actors' locations, and hand back unused permissions to run actors.
+        """Free memory: clear the cache of actors' locations, and return unused permissions to run actors to shard 0.
 
-        Only permissions with epoch 0 are handed back. That epoch is used in clusters without consensus on placement,
-        and nothing else ever releases such a permission. A permission counts as unused if its actor is missing from
-        `active` in two successive calls of this method.
+        A permission counts as unused if its actor is missing from `active` in two successive calls of this method.
+
+        Only permissions with epoch 0 are returned. They are issued in clusters that have no consensus on where actors
+        live. Nothing else ever releases them, so they would pile up.
         """
         self._awaited.clear()
         self._homes.clear()
@@ -186,8 +187,8 @@ class RemoteRecords:
         """Set this shard's clock to the time of shard 0.
 
         Args:
-            base_ms: shard 0's `Records.now()` minus the machine's monotonic clock, in milliseconds. Adding the
-                monotonic clock to it gives the current time.
+            base_ms: the difference between shard 0's time (`Records.now()`) and the machine's monotonic clock, in
+                milliseconds. This shard computes the current time as the monotonic clock plus `base_ms`.
         """
         self._clock.readings = dict.fromkeys(range(2), Reading(base_ms))  # twice, to outvote the machine's clock
 

@@ -100,7 +100,8 @@ class Forwarder(logging.Handler):
     def attach(self) -> None:
         """Add this handler to the root logger and to the library's logger.
 
-        Call it again after the application's code may have configured logging.
+        The application's code may remove the handler when it configures logging. So call this again after such code has
+        run.
         """
         library = logging.getLogger(LIBRARY_LOGGER)
         library.propagate = False  # shard 0 decides which of the root's handlers get the library's events

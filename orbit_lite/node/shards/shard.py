@@ -252,7 +252,11 @@ class Shard:
 
 
 def check_version(running: str) -> None:
-    """Raise ConfigurationError if the package was upgraded since shard 0 started: the link has no stable format."""
+    """Raise ConfigurationError if the installed version of this library differs from `running`, that of shard 0.
+
+    That happens if the package is upgraded while the node runs. All shards must run the same version, because the
+    format of the messages between them may change with each release.
+    """
     if running != __version__:
         raise ConfigurationError(f"the node runs {running}, but orbit-lite {__version__} is installed now: restart it")
 
@@ -293,7 +297,10 @@ def run(control: int, unix: int, tcp: int) -> None:
 
 
 def run_process(parent: int, control: int, unix: int, tcp: int) -> None:
-    """Run a shard in this process, which ends with its parent, even while a method blocks the event loop."""
+    """Run a shard in this process, and exit the process when the process `parent` ends.
+
+    A separate thread watches the parent, so the process exits even while an actor's method blocks the event loop.
+    """
     with socket.socket(fileno=os.dup(unix)) as sock:
         folder = os.path.dirname(sock.getsockname())
 

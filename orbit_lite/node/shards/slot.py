@@ -127,12 +127,13 @@ def _boot_interpreter(path: tuple[str, ...], descriptors: tuple[int, ...]) -> No
 
 
 def carrier_of(kind: str) -> Callable[[str, Sequence[int]], Carrier]:
-    """Return the function that starts a shard on this kind of carrier: "process", "thread" or "interpreter".
+    """Return a function that starts a shard in a new "process", "thread" or "interpreter", as `kind` says.
 
-    That function takes the shard's name and its file descriptors, of which the shard gets copies.
+    That function takes the shard's name and the file descriptors to pass to the shard. The shard gets duplicates of
+    those descriptors.
 
     Raises:
-        ConfigurationError: this Python has no such carrier.
+        ConfigurationError: this Python cannot run shards in that way.
     """
     need_posix("shards need Unix sockets, which this system lacks: run one node for each core")
     if kind != "thread" and getattr(sys, "frozen", False):  # sys.executable is the user's program
@@ -152,14 +153,14 @@ def carrier_of(kind: str) -> Callable[[str, Sequence[int]], Carrier]:
 class Slot:
     """Runs one shard of a node, and replaces the shard when it dies or hangs.
 
-    Call `start`, then `keep_running` and `tick`, and `stop` in the end.
+    Call `start` first. Then run `keep_running` in a task, and call `tick` regularly. Call `stop` at the end.
 
     Attributes:
         index: the shard's number.
         listeners: the shard's listening sockets, which its replacements inherit.
-        carry: starts the shard.
-        set_up: prepares a shard that has started, and calls `attach`.
-        patience: seconds without a report after which the shard is replaced.
+        carry: starts the process, thread or interpreter in which the shard runs.
+        set_up: prepares a shard that has just started. It must call this slot's `attach`.
+        patience: the shard is replaced if it sends shard 0 no status report for this many seconds.
     """
 
     index: int
@@ -254,7 +255,7 @@ class Slot:
         return ending
 
     def tick(self, seconds: float) -> None:
-        """Extend the shard's lease, and end the shard if it has sent no report for too long.
+        """Extend the time for which the shard may run actors. End the shard if it has sent no report for too long.
 
         Args:
             seconds: the interval between two calls. The time without a report is measured by adding up these intervals,

@@ -63,13 +63,15 @@ _LONGEST_PARENT: Final = 64
 
 
 class Supervisor:
-    """Runs all shards of a node except shard 0. Call `extend` before the node starts the supervisor's `part`.
+    """Runs all shards of a node except shard 0, in which the supervisor itself runs.
+
+    The node starts the shards through the component in the attribute `part`. Call `extend` before that.
 
     Args:
         count: the number of shards, including shard 0.
 
     Raises:
-        ConfigurationError: shards cannot run here.
+        ConfigurationError: this system or this Python cannot run shards.
     """
 
     #: The class of shard 0's actor system.
@@ -103,9 +105,9 @@ class Supervisor:
         self._tasks = Tasks()
 
     def extend(self, hosting: GrpcHosting, directory: Directory, records: Records) -> None:
-        """Connect the supervisor to shard 0, whose actor system then acts for all shards.
+        """Connect the supervisor to the actor system of shard 0, so that its operations cover the actors of all shards.
 
-        All shards use this directory and these records.
+        All shards will share `directory` and `records`.
         """
         self._directory, self._records, self._ports = directory, records, hosting.ports
         cast(NodeActors, hosting.actors).others = self
@@ -326,9 +328,10 @@ class Supervisor:
         return sum(await self._wind_down("quiesce", timeout))
 
     async def _wind_down(self, name: str, timeout: float, *arguments: object) -> list[Any]:
-        """Run one phase of a drain, the method `name`, in all other shards, and return their answers.
+        """Run one phase of a drain: call the method `name` in each shard except shard 0, and return the answers.
 
-        A shard that does not answer in time is ended, because it would keep the other shards from saving their actors.
+        A shard that does not answer in time is killed. Waiting for it would delay the later phases, in which the other
+        shards save their actors.
         """
         self._is_draining = True
 

@@ -35,7 +35,7 @@ _LAST_ROUNDS: Final = 10
 
 
 class ShardActors(ActorSystem):
-    """The actors of one shard among several."""
+    """The actor system of one shard, on a node that has several shards."""
 
     _crossed = 0
 

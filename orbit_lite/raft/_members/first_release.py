@@ -38,7 +38,10 @@ class _InheritedStore(Protocol):
 
 
 def is_shared_with_first_release(store: LogStore) -> bool:
-    """Return whether the store's node must still use only the formats of the first release."""
+    """Return whether the cluster of this log store may still have members that run this library's first release.
+
+    If so, the node must use only the formats that the first release can read.
+    """
     return getattr(store, "_is_of_first_release", False)  # on the path of each proposal, where `isinstance` is slow
 
 

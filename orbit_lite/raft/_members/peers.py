@@ -83,9 +83,10 @@ class Peers:
             self._search = self.spawn(self._search_addresses(self._asking))
 
     def _unlisted(self) -> dict[NodeId, str]:
-        """Return the address of each other member that has no address in the log, as is usual for founders.
+        """Return the addresses of the other members for which the Raft configuration records no address.
 
-        The addresses come from the transport, and are "" where it knows none.
+        The founders of a cluster usually have none there. The addresses in the result come from the transport. An
+        address is "" if the transport does not know it either.
         """
         addresses = getattr(self.transport, "addresses", None)
         if not callable(addresses):
@@ -189,7 +190,10 @@ class Peers:
             self.spawn(self._ask_around())
 
     def believe(self, said: Introduction) -> None:
-        """Trust the members that another node lists in its answer `said`, because the operator has named that node."""
+        """Trust the nodes that another node lists as members in its self-description `said`.
+
+        Call this only for a node that the operator has told this node to join, and which is therefore trusted itself.
+        """
         now = asyncio.get_running_loop().time()
         self._vouching.end((said,), self.store.peers(), self.core.configuration.founding, now)
 
@@ -203,14 +207,15 @@ class Peers:
     # ------------------------------------------------------------ what members can apply
 
     async def check_kind(self, kind: str, needs_all: bool = False) -> None:
-        """Wait until all members are known to have the state machine for entries of this kind.
+        """Ask the members whether they have the state machine named `kind`, and return if all of them do.
 
         Args:
-            needs_all: every member must answer now. Otherwise, the last answer of a member that is down counts.
+            needs_all: if True, every member must answer now. If False, a member that is down is judged by the last
+                answer that it has given.
 
         Raises:
-            MachineMissing: a member cannot apply such entries.
-            ProposalDropped: a member does not answer, and no earlier answer counts.
+            MachineMissing: a member lacks the state machine.
+            ProposalDropped: a member does not answer, and cannot be judged by an earlier answer.
         """
         survey = self._surveys.get(kind)
         if survey is None:

@@ -119,13 +119,16 @@ class _Member:
 
 @dataclass(eq=False, repr=False)
 class Retention:
-    """Writes the snapshots of one node, and decides when the entries before them leave its disk.
+    """Stores a node's snapshots, and decides when to delete the log entries that a snapshot covers from the disk.
+
+    Such entries are kept for a while, so that lagging members can catch up from the log.
 
     Args:
         in_store_thread: runs a function in the store's thread.
-        spawn: starts a task whose failure is the node's failure.
+        spawn: starts a task. If the task fails, the node fails.
         wake: makes the driver ask the core for new work.
-        state_bytes: returns the size of the large state machines' files, as far as it is known. It may block.
+        state_bytes: returns the total size of the files of all `LargeStateMachine`s, as far as it is known. It may
+            block.
     """
 
     core: RaftCore
@@ -160,7 +163,10 @@ class Retention:
             await self._drop_some(first_index)
 
     def review(self) -> None:
-        """Ask the members where their logs end, and drop the entries that all have. Call this after each snapshot."""
+        """Start to ask the members where their logs end, and to delete the old entries that no member needs any more.
+
+        Call this after each snapshot.
+        """
         self._wants_answers = True
         if not self._is_asking:
             self._is_asking = True
@@ -320,7 +326,7 @@ class Retention:
 def _batches_of(entries: Sequence[LogEntry], config: RaftConfig) -> dict[int, KeptBatch]:
     """Split entries into batches that each fit one AppendEntries, and return the batches by their first index.
 
-    The first of `entries` is in no batch: it only supplies `prev_log_term`.
+    `entries[0]` is not put into any batch. It is needed only for its term, the `prev_log_term` of the first batch.
     """
     batches = {}
     start = 1

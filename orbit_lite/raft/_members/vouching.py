@@ -98,7 +98,10 @@ class Vouching:
             self._stores = found
 
     def is_replaced_by(self, members: Iterable[NodeId]) -> None:
-        """Forget what other nodes have reported about these members: this node's own configuration names them now."""
+        """Forget what other nodes have reported about `members`.
+
+        Call this once this node's own Raft configuration lists these members, so that nobody needs to vouch for them.
+        """
         for member in members:
             self._stores.pop(member, None)
 

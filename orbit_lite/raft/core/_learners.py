@@ -18,10 +18,10 @@ __all__ = ["note_commit", "why_behind"]
 
 
 def note_commit(raft: RaftState, leadership: Leadership) -> None:
-    """Add the current commit index to the leader's history of commit indices, which covers one election timeout.
+    """Record the current commit index in the leader's history, and drop the items older than one election timeout.
 
-    The leader uses that history to decide whether a learner has caught up. Call this with each heartbeat while there
-    are learners.
+    A learner counts as caught up only if it has the entries that were committed an election timeout ago. The history
+    says which those are. Call this with each heartbeat while there are learners.
     """
     commits = leadership.recent_commits
     commits.append((raft.now, raft.commit))
@@ -30,7 +30,7 @@ def note_commit(raft: RaftState, leadership: Leadership) -> None:
 
 
 def why_behind(raft: RaftState, leadership: Leadership, node_id: NodeId) -> str:
-    """Return the reason why a node is not yet a learner that has caught up, or "" if it has caught up."""
+    """Return "" if the node is a learner that has caught up with the log. Otherwise return the reason why it is not."""
     progress = leadership.progress.get(node_id)
     if progress is None:
         return f"{node_id} is new here: add it as a learner first, and let it catch up"

@@ -82,7 +82,7 @@ class Duties:
                 self.answers[at] = self._ballot_write, Answer(answer.token, response)
 
     def has_answers(self) -> bool:
-        """Return whether some answers can leave now."""
+        """Return whether any queued answer to a peer can be sent now, because the write that it waited for is done."""
         return any(write <= self.written for write, _ in self.answers)
 
     def take_answers(self, durable: int) -> tuple[Answer, ...]:

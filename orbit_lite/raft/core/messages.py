@@ -141,7 +141,7 @@ class SnapshotMeta:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A piece of a snapshot that a leader sends; offset in bytes."""
+    """A piece of a snapshot that a leader sends. `offset` is the position of `data` in the snapshot, in bytes."""
 
     meta: SnapshotMeta
     offset: int
@@ -192,8 +192,11 @@ class PreVoteResponse:
 
 @dataclass(frozen=True, slots=True)
 class InstallSnapshotRequest:
-    """A chunk of the leader's snapshot (Raft §7, figure 13). The core leaves `data` empty: the driver fills in up to
-    `snapshot_chunk_bytes` from the store, from `offset` on."""
+    """A request that carries one chunk of the leader's snapshot (Raft §7, figure 13).
+
+    The core creates the request with empty `data`. Before sending it, the driver reads up to `snapshot_chunk_bytes` of
+    the stored snapshot into `data`, starting at `offset`.
+    """
 
     term: int
     leader_id: NodeId

@@ -243,7 +243,7 @@ class RaftCore(RaftState):
     def unreachable(self, sent: Outgoing, now: float, *, unimplemented: bool = False) -> None:
         """Tell the core that a request has failed, or that its answer is overdue.
 
-        A candidate just sends new requests after an election timeout.
+        Only a leader reacts to this. A candidate ignores it, and asks for votes again after its election timeout.
 
         Args:
             unimplemented: True if the peer does not know this RPC. This makes no difference to the core. In particular,
@@ -339,7 +339,10 @@ class RaftCore(RaftState):
 
     @property
     def _released(self) -> int:
-        """The index of the last entry that may be written now. A leader delays later entries, to form a batch."""
+        """The index of the last log entry that may be written to disk now.
+
+        A leader holds back the entries after it, to write and send several at once.
+        """
         return self.log.last_index if self.leadership is None else self.leadership.released
 
     def ready(self) -> Ready:
@@ -436,7 +439,10 @@ class RaftCore(RaftState):
         return max(self.first_index, min([first, *leader.needed_by_followers(self), *self.needed_by_backups()]))
 
     def compacted(self, meta: SnapshotMeta) -> None:
-        """Record that the store has a new snapshot, and drop the entries before `first_index_after` from memory."""
+        """Record that the store has a new snapshot, and drop old log entries from memory.
+
+        The entries from the index `first_index_after(meta)` on are kept.
+        """
         if self.snapshot is not None and meta.index <= self.snapshot.index:
             return
         self.log.compact(self.first_index_after(meta))

@@ -14,11 +14,15 @@ _MAX_KEPT_APPENDS = 4
 
 
 def heartbeat(raft: RaftState, progress: Progress, *, is_notice: bool = False, is_for_reads: bool = False) -> None:
-    """Send an AppendEntries without entries. Followers accept it, because it builds on an entry that they hold.
+    """Send a follower an AppendEntries without entries.
+
+    Its `prev_log_index` names an entry that the follower is known to have, or is 0. So it passes the follower's
+    consistency check.
 
     Args:
-        is_notice: the request only reports a commit, and needs no answer.
-        is_for_reads: the request is an extra heartbeat, whose round of answers confirms pending reads.
+        is_notice: the request only reports the commit index, and needs no answer.
+        is_for_reads: the request is an extra heartbeat for pending linearizable reads. The answers of a majority
+            confirm that this node still leads.
     """
     log, match = raft.log, progress.match_index
     term = log.term(match)
@@ -92,7 +96,7 @@ def _send_kept(raft: RaftState, progress: Progress, kept: KeptEntries) -> bool:
 
 
 def _retry_at(raft: RaftState) -> float:
-    """Return when the answer to a request that leaves now is overdue."""
+    """Return the time at which a request that is sent now counts as overdue, if it has had no answer by then."""
     return raft.now + raft.config.election_timeout_min
 
 
