@@ -198,7 +198,11 @@ class RebalancingService(ClosingService, lite.RebalancingBase):
 
 
 async def request_rebalance(channel: Any, rate: int, include: Collection[str] = ()) -> AsyncGenerator[Progress, None]:
-    """Ask one node to move `rate` actors a second, and yield its progress. Rate 0 only plans. Raises OrbitError."""
+    """Ask one node to move away its actors that belong on other nodes, and yield its progress. Raises OrbitError.
+
+    Args:
+        rate: how many actors move each second. With 0, the actors are only counted, and none moves.
+    """
     replies: Any = lite.RebalancingStub(channel).rebalance(lite.RebalanceRequest(rate, list(include)))
     async with aclosing(replies):
         async for reply in replies:

@@ -61,10 +61,12 @@ class Erasure(NamedTuple):
 
 
 async def erase_all(node: Remote, timeout: float, announce: Callable[[NodeId], None]) -> Erasure:
-    """Ask each member to take a Raft snapshot, which erases deleted data from its disk.
+    """Ask each member to take a Raft snapshot, and thereby erase deleted data from its disk.
+
+    `node` is asked first, and then the other members, one after another.
 
     Args:
-        announce: is called before each other member is asked.
+        announce: is called with the id of each of those other members, just before that member is asked.
     """
 
     async def erase(its: Clients) -> tuple[RaftReport, tuple[int, int, str]]:

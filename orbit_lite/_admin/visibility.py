@@ -47,7 +47,10 @@ _ERROR = "error: "
 
 
 class Visibility:
-    """Runs one node's admin port, records its recent activity, and answers the port's requests as its `Subject`."""
+    """Runs one node's admin port, which serves the admin page over HTTP, and records the node's recent activity.
+
+    It implements `Subject`, the interface through which the port reads and changes its node.
+    """
 
     def __init__(
         self,
@@ -112,7 +115,7 @@ class Visibility:
 
     @property
     def names(self) -> frozenset[str]:
-        """The host names by which browsers may call the port: the configured names and the node's advertised host."""
+        """The host names by which browsers may call the admin port: configured names, and the advertised host."""
         config, url = self._node.config, self._node.info.url
         advertised = Endpoint.parse(url).host if url else None
         return frozenset(name.lower() for name in (*config.http_hosts, config.http_bind, advertised) if name)

@@ -153,7 +153,10 @@ class Archive:
         return sorted(Base(int(name[2]), int(name[1]), path) for name, path in named if name)
 
     def segments(self, after: int = 0) -> list[tuple[int, Path]]:
-        """Return the first index and path of each segment that may have entries after `after`, oldest first."""
+        """Return the segments (files of log entries) that may have entries after the index `after`, oldest first.
+
+        Each is returned as (the index of its first entry, its path).
+        """
         named = ((_SEGMENT.fullmatch(path.name), path) for path in self.folder.iterdir())
         found = sorted((int(name[1]), path) for name, path in named if name)
         return found[sum(first <= after + 1 for first, _ in found[1:]) :]
@@ -186,7 +189,10 @@ class Archive:
                 self.damage[f"{path} is missing"] = None
 
     def _read(self, path: Path, *, with_entries: bool, is_last: bool) -> Iterator[tuple[Batch, bytes, int]]:
-        """Yield (batch, its encoded entries, its end in the file) for each intact batch of a segment."""
+        """Read a segment, a file with batches of log entries, and yield each intact batch.
+
+        Each item is (the batch's header, its encoded entries, the offset in the file at which the batch ends).
+        """
         with path.open("rb") as file:
             size, at = os.fstat(file.fileno()).st_size, 0
             while len(header := file.read(_HEADER_BYTES)) == _HEADER_BYTES:
@@ -337,7 +343,10 @@ class ArchiveWriter(Archive):
                     raise
 
     def append(self, batch: Batch, data: bytes, *, begins_segment: bool = False) -> None:
-        """Add a batch and its entries, durably. After an error other than InUse, open the archive again."""
+        """Durably append a batch of log entries: the header `batch`, and the encoded entries `data`.
+
+        After any error other than InUse, do not use this writer further, but open the archive anew.
+        """
         is_due = begins_segment or self._size >= _SEGMENT_BYTES or self.tip is None or batch.after != self.tip.last
         is_new = is_due and batch.after + 1 > self._first
         header = _HEADER.pack(_MAGIC, *batch, len(data), _checksum(data))
@@ -362,7 +371,10 @@ class ArchiveWriter(Archive):
         return self.folder / "base.new"
 
     def add_base(self, through: int, taken_ms: int) -> Base:
-        """Add the synced full backup at the path `draft` to the archive, under its final name."""
+        """Add a new full backup to the archive, by renaming the file at `self.draft` to its final name.
+
+        The caller must already have written that file, and synced it to disk.
+        """
         path = self.folder / f"base-{taken_ms}-{through}"
         replace(self.draft, path)
         sync_directory(self.folder)
@@ -370,7 +382,7 @@ class ArchiveWriter(Archive):
         return Base(through, taken_ms, path)
 
     def prune(self, since_ms: int, is_intact: Callable[[Base], bool]) -> None:
-        """Delete the bases and segments that are not needed to restore any moment from `since_ms` on."""
+        """Delete the full backups and log files that are not needed for a restore to `since_ms` or any later time."""
         bases = self.bases()
         oldest = next((base for base in reversed(bases[1:]) if base.taken_ms <= since_ms and is_intact(base)), None)
         if oldest is None:

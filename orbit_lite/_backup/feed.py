@@ -30,12 +30,12 @@ _BACKUPS: Final = 16
 
 
 class _Backup(NamedTuple):
-    """What a member knows about one continuous backup.
+    """What this node knows about one continuous backup that polls it for log entries.
 
     Attributes:
         after: The index of the last entry that the backup has.
-        heard: The monotonic time of its last call.
-        complete: The Unix time up to which it can restore the cluster.
+        heard: The monotonic time of the backup's last poll.
+        complete: The latest Unix time to which the cluster can be restored from the backup.
     """
 
     after: int
@@ -45,13 +45,13 @@ class _Backup(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class LogFeedService(lite.LogFeedBase):
-    """Sends committed log entries to continuous backups. It reads the log in memory, so it causes no disk reads.
+    """Sends committed log entries to continuous backups. It takes them from memory, so it causes no disk reads.
 
     Args:
         allow_remote: Whether callers on other hosts may read the log, as for `RaftAdminService`.
-        addresses: Returns the nodes' addresses, for the members whose address the consensus lacks.
+        addresses: Returns the nodes' addresses. They are used for members that have no address in Raft's configuration.
         authority: Returns the digest of the cluster's newest CA.
-        has_records: False if the state of actors is in a database.
+        has_records: False if the state of actors is in PostgreSQL, and so is not in the log.
     """
 
     consensus: RaftConsensus

@@ -115,9 +115,10 @@ class Follower:
                 lock.release()
 
     async def _greet(self, url: str, archive: Archive | None) -> str:
-        """Check that a node lets us back it up, and return its cluster's identity.
+        """Check that the node at `url` allows a continuous backup, and return the identity of its cluster.
 
-        If the node is down and the archive already exists, return the archive's cluster, so that the backup resumes.
+        If the node is down but the backup's folder already has an archive, return the identity that is saved there. An
+        existing backup can thus be restarted while that node is down.
         """
         request = lite.ReadLogRequest(backup=str(self.folder), cluster=archive.cluster if archive else "")
         try:
@@ -161,9 +162,10 @@ class Follower:
         return was_known
 
     def _now(self) -> int:
-        """Return the median of the members' clocks in Unix milliseconds, so that one wrong clock does no harm.
+        """Return the current time in Unix milliseconds, as the median of the members' clocks.
 
-        With an even number of members, this machine's clock breaks the tie.
+        The median keeps one wrong clock from doing harm. If the number of members is even, this machine's clock is
+        included, to make the number odd.
         """
         offsets = [self._offsets.get(url, 0) for url in self._members]
         return unix_ms() + statistics.median_low(offsets if len(offsets) % 2 else [*offsets, 0])
@@ -191,9 +193,12 @@ class Follower:
         self._polled.remove(url)
 
     def _note_failure(self, url: str, error: OrbitError) -> None:
-        """Record a member's failed poll, and report each new kind of failure.
+        """Record that polling the member at `url` has failed.
 
-        If all members are failing, and this member has refused the backup, raise its error.
+        The operator is told when the member begins to fail, and when its error changes to or from a refusal. A refusal
+        means that the member denies the backup access, or has a CA that the backup does not trust.
+
+        Raises `error` if it is a refusal, and all other members are failing too.
         """
         before, self._errors[url], self._oldest[url] = self._errors.get(url), error, math.inf
         if before is None or _is_refusal(before) != _is_refusal(error):
@@ -257,9 +262,9 @@ class Follower:
             self._warn(f"clock {url}", f"the clock of {url} differs from this machine's by {offset_ms / 1000:+.0f} s")
 
     def _look_for(self, index: int, url: str) -> None:
-        """Handle a member that no longer has the next log entry: try the other members.
+        """Stop fetching from the member at `url`, which has already dropped the needed log entry `index`.
 
-        If no member has the entry, accept a gap in the backup.
+        Other members may still have the entry. If none has it, warn the operator, and accept a gap in the backup.
         """
         if self._source == url:
             self._source = ""
@@ -363,7 +368,7 @@ class Follower:
 
 
 class _Unwritable(Exception):
-    """The archive cannot be written, which is no fault of a member."""
+    """Writing to the backup's folder has failed. This is a local error, not an error of the member that was polled."""
 
 
 def _is_refusal(error: OrbitError) -> bool:

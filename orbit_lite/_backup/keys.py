@@ -160,13 +160,13 @@ class NoPassphrase(ConfigurationError):
 
 @dataclass(frozen=True, slots=True)
 class KeySources:
-    """The operator's options on where a restore finds the cluster's keys.
+    """The operator's options that tell a restore where to find the keys of the cluster's CA.
 
     Attributes:
-        named: A file of keys, a later backup, or a voter's data_dir.
+        named: The path that the operator has given, if any: a file of keys, a later backup, or a voter's data_dir.
         without_keys: Whether to restore without keys.
         passphrase: Called if a passphrase is needed. It may raise NoPassphrase.
-        warn: Called with a message if revocations cannot be read.
+        warn: Called with a message if the certificate revocations cannot be read from `named`.
     """
 
     named: Path | None

@@ -42,7 +42,10 @@ _PIPE_BYTES: Final = 1 << 20
 
 
 class Passage:
-    """Forwards the pieces of a backup to a writer while hashing them. It withholds the final hash until `finish`.
+    """Forwards the pieces of a backup file to a writer, and hashes them on the way.
+
+    A backup file ends with a hash of its content. That hash is written only by `finish`, so the copy is not a valid
+    backup until then.
 
     Args:
         write: Called with the bytes, from first to last.
@@ -144,7 +147,10 @@ def read_pipe(pipe: IO[bytes], spool: Path, divert: Diverter, progress: Progress
 
 
 def _read_log(name: object, source: IO[bytes]) -> tuple[BackupReport, Past]:
-    """Read a backup's header, snapshot and entries, and stop before the states of the large state machines."""
+    """Read the first part of a backup file: its header, its Raft snapshot and its log entries.
+
+    `source` is left at the next part, which has the state of each `LargeStateMachine`, such as the actors' records.
+    """
     header = read_header(name, source)
     entries: list[LogEntry] = []
     snapshot = pieces_of(source, header.snapshot.size if header.snapshot else 0)

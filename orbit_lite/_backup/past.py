@@ -62,7 +62,11 @@ class Past:
 
     @classmethod
     def of_node(cls, data_dir: Path) -> Past:
-        """Read the store of a stopped node, with the entries that may be uncommitted. Raises as `describe` does."""
+        """Read the cluster's certificates and earlier restores from the Raft store of a stopped node.
+
+        All log entries count, even those that may be uncommitted. Raises the same errors as `describe` in
+        `storage/_inspection.py`.
+        """
         with reading(raft_directory(data_dir)) as (stored, parts):
             covered = 0 if stored.snapshot is None else stored.snapshot.index
             return cls(stored.snapshot, parts, (entry for entry in stored.entries if entry.index > covered))

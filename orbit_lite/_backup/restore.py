@@ -105,7 +105,10 @@ class Destination:
         _remove([*self._new_files, *(file for folder in made for file in folder.glob("*"))], self._new_folders)
 
     def take_records(self, index: int, pieces: Iterator[bytes]) -> None:
-        """Write the file of the actors' records, unless it was already written from a pipe. Raises OrbitError."""
+        """Write the file of the actors' records from `pieces`, its state as of log entry `index`. Raises OrbitError.
+
+        A backup that is read from a pipe has this file written early. A second call then only consumes `pieces`.
+        """
         if self._has_records:
             for _ in pieces:
                 pass
@@ -184,9 +187,10 @@ def restore(
 
 
 def _was_killed(data_dir: Path, keys: Keys) -> bool:
-    """Return whether the keys in a data folder are left from a restore that was killed.
+    """Return whether the CA key in a data folder was left there by an earlier restore that was killed.
 
-    They are if they equal `keys`, and no node has used them.
+    That is assumed if it equals the key in `keys`, and no node has used it. A node that had used the key would have
+    written a cluster file into the folder.
     """
     return not (data_dir / CLUSTER_FILE).exists() and Authority.read(data_dir / AUTHORITY_FILE) == keys.authority
 
@@ -243,11 +247,12 @@ def _plan(
     later: Sequence[SecurityRecord],
     is_paused: bool,
 ) -> Beginning:
-    """Decide the new cluster's id, membership, first log entries and trusted CAs.
+    """Decide the id, membership, first log entries and trusted CAs of the cluster that a restore or recovery creates.
 
     Args:
+        past: The old cluster's certificates and earlier restores, as of the state that is restored.
         suffix: Is appended to the old cluster's id if the new cluster needs another id.
-        later: The old cluster's CAs and certificates as of other times than `past`, such as from a newer backup. Their
+        later: Further records of the old cluster's CAs and certificates, such as from a newer backup. Their
             revocations and newer CAs are carried over to the new cluster.
     """
     record, former_id = past.certificates, "default" if former is None else former.cluster_id

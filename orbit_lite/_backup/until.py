@@ -66,7 +66,11 @@ class Until:
         return f"{local:%Y-%m-%d %H:%M:%S}{fraction} {_offset(local)}"
 
     def describe(self, unix_ms: int) -> str:
-        """Format a time for a message, with a remark if it is the latest moment or its zone was assumed."""
+        """Format the time to which a cluster is restored, for a message to the operator.
+
+        "(the latest)" is appended if the operator has asked for the latest possible time. If the operator has given a
+        time without a zone, a remark says that this machine's zone was assumed.
+        """
         if self.unix_ms is None:
             return f"{self.show(unix_ms)} (the latest)"
         name = (_EPOCH + unix_ms * _MS).astimezone().tzname()
@@ -101,7 +105,11 @@ def _read(text: str) -> datetime:
 
 
 def _in_zone(time: datetime, zone: str | None) -> datetime:
-    """Attach the named zone to a time. An abbreviation such as IST is ambiguous, so it must be this machine's zone."""
+    """Attach a time zone to a time. `zone` is an offset such as +01:00, or an abbreviation.
+
+    An abbreviation such as IST can mean several zones. So only UTC, GMT, Z and the abbreviation of this machine's own
+    zone are accepted. Any other raises ParseError.
+    """
     if zone is None:
         return time
     if zone in ("UTC", "GMT", "Z"):

@@ -21,9 +21,9 @@ class Checked:
     """The result of checking a backup file.
 
     Attributes:
-        has_authority: Whether its cluster has its own CA.
-        keys: A description of its keys for the operator; empty if it has none.
-        left_out: The indices of the entries that the store has and the backup lacks.
+        has_authority: Whether the backed-up cluster has its own CA.
+        keys: A description of the backup's CA keys, for the operator; empty if it has none.
+        left_out: For a backup of a stopped node: the indices of the node's log entries that the backup omits.
         size: The file's size in bytes.
     """
 

@@ -83,7 +83,10 @@ class _Bridge:
         return cast(_Result, _unpacked(result_of(future, _closed, jobs)))
 
     def call(self, function: Callable[..., Any], /, *args: Any, **named: Any) -> Any:
-        """Call a function of the asynchronous client with unwrapped arguments, and return its synchronous result."""
+        """Call a function of the asynchronous client, and convert its result for synchronous code, as `adapt` does.
+
+        Arguments that are synchronous wrappers are first replaced by the asynchronous objects that they wrap.
+        """
         return self.adapt(function(*map(_inner_of, args), **{name: _inner_of(arg) for name, arg in named.items()}))
 
     def adapt(self, value: Any) -> Any:
@@ -135,7 +138,10 @@ def _unpacked(ending: list[Any]) -> Any:
 
 
 class _Blocking:
-    """A proxy, reference, query, handle or bound method of `OrbitClient`, whose calls wait for their results."""
+    """A synchronous wrapper of an object from `OrbitClient`, such as an actor proxy, a query or a run's handle.
+
+    The wrapper has the same methods, but they block until their result is there, instead of being awaited.
+    """
 
     __slots__ = ("_bridge", "_inner")
 

@@ -79,7 +79,10 @@ def _surroundings() -> tuple[Path | None, Sequence[str] | None]:
 def _entrances(
     target: TargetLike, pool: ConnectionPool, service_config: str | Mapping[str, Any] | None
 ) -> EndpointGroup | str:
-    """Return the client's configured nodes, its *entrances*: a group to balance over, or the URL of a single node."""
+    """Resolve `target` to the nodes in the client's configuration, which are called its *entrances*.
+
+    Return a plain URL if there is only one node and no load balancing is needed. Otherwise return a group of endpoints.
+    """
     only = target[0] if isinstance(target, list | tuple) and len(target) == 1 else target
     if isinstance(only, str) and "," not in only and not only.startswith("dns:") and service_config is None:
         return pool.credentials.member(trim(only)).url
@@ -283,11 +286,11 @@ class OrbitClient(ActorAccess):
         *,
         keyed_id: str = "",
     ) -> Json:
-        """Make a call, and retry it on other nodes where that is safe.
+        """Call an actor's method, and retry the call on other nodes where that is safe.
 
         Args:
-            first: the node to ask first. Pass it only for an idempotent method: with `first`, the call is also retried
-                after an attempt that may have run.
+            first: the node to ask first. Passing it also declares that the method is idempotent: the call may then run
+                again, even if a failed attempt may already have run it.
         """
         if current_scope.get() is not None and (scope := scope_of(self)) is not None:
             if keyed_id:
@@ -356,7 +359,7 @@ class OrbitClient(ActorAccess):
     async def _subscribe(self, topic: Topic) -> SubscriptionAttempt:
         """Subscribe to a topic at one node, and yield batches of updates. See `ActorCaller`.
 
-        Other nodes are tried only until the first update has arrived.
+        If the node fails before the first update has arrived, another node is tried. A later failure is raised.
         """
         refuse_stream(self, topic.actor, topic.method or "events")
         session = self._sessions.current()

@@ -95,9 +95,10 @@ class KnownHomes(Generic[P]):
         self.of_actor[key] = home
 
     def note_host(self, key: Hashable, node_id: str) -> None:
-        """Remember that the node which is cached for the actor `key` hosts that actor's type, for use by `guess`.
+        """Remember that a node hosts the type of the actor `key`, so that `guess` can choose it for other such actors.
 
-        Only nodes from the client's configuration are remembered.
+        The node is the one on which the actor runs according to the cache, and `node_id` is its id. Nothing is
+        remembered unless that node is in the client's configuration.
         """
         if isinstance(key, AddressableReference) and (home := self.of_actor.get(key)) is not None and home.is_entrance:
             with suppress(ParseError):

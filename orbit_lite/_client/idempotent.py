@@ -50,10 +50,11 @@ class Idempotent:
     def run(
         self, path: str, attempt: Callable[[int], Coroutine[Any, Any, T]], deadline: float, nodes: int
     ) -> Coroutine[Any, Any, T]:
-        """Return the result of `attempt(0)`, or of a later attempt if the method is hedged.
+        """Call an idempotent method, with hedging if that is configured for it, and return its result.
 
         Args:
             path: the method, as `/Type/method`.
+            attempt: makes one attempt at the call, given the attempt's number from 0.
             nodes: how many nodes could take the call. It limits the number of attempts.
         """
         rule = self._named.get(path) or self._usual

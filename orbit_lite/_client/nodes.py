@@ -226,7 +226,10 @@ class Nodes:
     # ------------------------------------------------------------ homes
 
     def passed_on(self, key: Hashable, way: Way[ShardedPeer], node_id: str, url: str) -> None:
-        """Record that the node `way` has forwarded a call of the actor `key` to its home, `node_id` at `url`."""
+        """Record where the actor `key` runs, after the node `way` has had to forward a call to it.
+
+        The actor runs on the node `node_id`, whose address is `url`.
+        """
         if way.peer.crossed(node_id):
             return
         if (endpoint := self.homes.passed_on(key, way, url)) is None:
@@ -243,8 +246,10 @@ class Nodes:
     async def _learn_token(self, home: Way[ShardedPeer], node_id: str, entrance: Way[ShardedPeer]) -> bool:
         """Fetch the membership token for calls to `home`, a node whose address the client has just learned.
 
-        Calls must carry this token, which shows the cluster or process that they are meant for. The client asks
-        `entrance` for it, the configured node whose reply has named `home`. Return whether `entrance` has answered.
+        Each call to `home` must carry this token, which identifies the cluster or process that the call is meant for.
+        The client gets the token from `entrance`. That is the configured node from which it has learned the address.
+
+        Return whether `entrance` has answered.
         """
         try:
             with suppress(Unimplemented):  # an early release
@@ -387,8 +392,8 @@ class Failover:
     Args:
         key: the call's actor, or None.
         sent: the monotonic time at which the first attempt began.
-        repeat: the label with which the call is resent after an attempt that may have run. It tells the actor whether
-            it may run the call again; see `Attempt`. With None, such a call is not resent.
+        repeat: applies when a failed attempt may already have run the call. With None, such a call is not retried.
+            Otherwise the retry carries this value, which tells the actor whether it may run the call a second time.
     """
 
     def __init__(
@@ -437,7 +442,11 @@ class Failover:
         return self._nodes.known(self._key, monotonic()) or await self._nodes.pick(self.retries.deadline, self._tried)
 
     def _learn(self, way: Way[ShardedPeer], error: OrbitError) -> None:
-        """Forget the actor's cached home, and avoid the node for a while, if the error suggests that either is bad."""
+        """Update what the client knows about the node `way`, after a call to it has failed with `error`.
+
+        Depending on the error, the client forgets that the call's actor runs on that node, and prefers other nodes for
+        a while.
+        """
         nodes = self._nodes
         if not error.retryable or not isinstance(error, NetworkError | TimeoutError | ClusterError):
             return
@@ -463,5 +472,8 @@ class Failover:
 
 
 def _within_scope(deadline: float) -> float:
-    """Return the earlier of a call's deadline and that of the handler or `deadline_scope` that makes it."""
+    """Return `deadline`, or the deadline of the calling code if that is earlier.
+
+    The calling code has a deadline if it runs in a gRPC handler with a timeout, or inside a `deadline_scope`.
+    """
     return deadline if (outer := current_deadline()) is None else min(deadline, outer.at)

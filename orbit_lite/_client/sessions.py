@@ -34,7 +34,7 @@ class Session:
     """The connections, tasks and call ids that a client has in one event loop.
 
     Args:
-        on_upkeep: called now, and then once a minute.
+        on_upkeep: called once by the constructor, and from then on every minute.
     """
 
     def __init__(self, nodes: Nodes, probes: Probes, on_upkeep: Callable[[], None]) -> None:
@@ -149,7 +149,10 @@ class Sessions:
 
 
 def _close_for(session: Session, closed: asyncio.Future[None]) -> None:
-    """Close a session in its loop, then complete a future of another loop."""
+    """Start closing a session on behalf of another event loop. Call this in the session's own loop.
+
+    `closed` is a future of that other loop. It is completed when the session has closed.
+    """
 
     def tell(_: object) -> None:
         with suppress(RuntimeError):  # the other loop did not wait

@@ -74,7 +74,7 @@ class CoordinatingNode:
         return int((monotonic() + self._ahead) * 1000)
 
     def undo(self, number: int) -> None:
-        """Ask the node, in the background, to roll back the attempt with this number."""
+        """Ask the node, in the background, to roll back this client's transaction attempt with the given number."""
         self._coordinators.tasks.spawn(self._undo(number), f"undo transaction at {self._url}")
 
     async def _undo(self, number: int) -> None:
@@ -137,7 +137,10 @@ class Coordinators:
                 found.exception()  # marks it as retrieved: its callers may have left
 
     def leave(self, url: str) -> None:
-        """Have the node roll back all attempts of this client."""
+        """End the `Attend` call to the node at `url`, by which the client shows that it is alive.
+
+        The node then rolls back all open transactions that it coordinates for this client.
+        """
         if (call := self._calls.get(url)) is not None:
             call.cancel()
 
@@ -200,12 +203,12 @@ class ClientRun:
         """Ask a node to begin this attempt at the transaction. Call this before the attempt calls any actor.
 
         Args:
-            first: for a retry, the log index that the transaction's first attempt has stored in its attribute `begun`.
-                None for a first attempt. See `Records.begin`.
+            first: None for the transaction's first attempt. For a retry, the log index at which the first attempt
+                began, from that attempt's attribute `begun`. See `Records.begin`.
 
         Returns:
-            The transaction's outcome so far. If that says that a transaction with this id has already committed, the
-                node has not begun a new attempt.
+            The transaction's outcome so far. A transaction with the same id may have committed already. The outcome
+                then says so, and the node has not begun a new attempt.
 
         Raises:
             OrbitError: the attempt has not begun, and the caller may ask another node.
@@ -271,7 +274,11 @@ class ClientRun:
         return parse_result(reply.value, method=method)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """Ask the coordinator to begin a nested transaction if `result` is None, or else to end it."""
+        """Ask the coordinator to begin or to end the nested transaction whose id is `transaction`.
+
+        Args:
+            result: None to begin the nested transaction. To end it, its result as JSON text.
+        """
         if (beginning := self._beginning) is not None:
             async with beginning:
                 if self._beginning is not None:
@@ -282,7 +289,10 @@ class ClientRun:
         return await ask_to_nest(node.stub, request)
 
     def spoil(self, flaw: str) -> None:
-        """Make the later commit fail with TransactionAborted, whose message is `flaw`. The first flaw counts."""
+        """Doom this attempt at the transaction: its `commit` will raise TransactionAborted with the message `flaw`.
+
+        If this is called several times, the first message is kept.
+        """
         self._flaw = self._flaw or flaw
 
     async def commit(self, result: str) -> Outcome:
@@ -314,7 +324,10 @@ class ClientRun:
         return Outcome(reply.is_committed, reply.result)
 
     async def _learn(self, error: OrbitError) -> Outcome:
-        """Ask the other nodes for the outcome, because the coordinator was lost while the transaction committed."""
+        """Ask the other nodes whether the transaction has committed, after its coordinator was lost during the commit.
+
+        Raises TransactionAborted if it has not committed, and TransactionInDoubt if no node can tell.
+        """
         try:
             outcome = await self.settle(self.id)
         except OrbitError as doubt:
@@ -325,7 +338,10 @@ class ClientRun:
         return outcome
 
     async def roll_back(self) -> None:
-        """Roll the attempt back, and wait for the coordinator. Raises TransactionAborted if that node was lost."""
+        """Roll back this attempt at the transaction, and wait until the coordinator has confirmed that.
+
+        Raises TransactionAborted if the coordinator cannot be reached.
+        """
         self._is_over = True
         if (node := self._node) is None:
             return

@@ -192,7 +192,10 @@ class Cluster:
         return node
 
     async def _invitation(self, founder: NodeProcess) -> str:
-        """Return the address at which the other nodes join, with a token if the first node has made certificates."""
+        """Return the address by which other nodes join the cluster of `founder`, the first node.
+
+        If the cluster uses certificates, the address includes an invitation token, as `token@host:port`.
+        """
         file = self._folder / founder.name / "cluster.pem"
         if not file.exists():
             return founder.url

@@ -143,7 +143,10 @@ def _values(enum: pb.EnumDescriptorProto) -> dict[str, int]:
 
 
 def _default(scope: Scope, message: str, field: pb.FieldDescriptorProto, kind: str, type_name: str) -> Any:
-    """Return the default value of a scalar field in proto2 or an edition: its `[default = …]`, or the type's own."""
+    """Return the default value of a scalar field, in a file that uses proto2 or a protobuf edition.
+
+    That is the value of the field's option `[default = …]`, or else the default value of the field's type.
+    """
     text = get(field, "default_value", "")
     try:
         if kind == "enum" and type_name != "google.protobuf.NullValue":

@@ -89,7 +89,10 @@ def of_members(enum: str, values: Mapping[str, int]) -> dict[str, str]:
 
 
 def former_members(enum: str, values: Mapping[str, int]) -> dict[str, int]:
-    """Return an enum's numbers by the member names that betterproto's generator gave them, without ambiguous names."""
+    """Map the names that betterproto's generator would give an enum's members to the members' numbers.
+
+    A name that it would give to several members is left out.
+    """
     former = [(pythonize_enum_member_name(name, enum), number) for name, number in values.items()]
     uses = Counter(name for name, _ in former)
     return {name: number for name, number in former if uses[name] == 1}

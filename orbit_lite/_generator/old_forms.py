@@ -16,9 +16,10 @@ _REPLIES_CLOSED = r"""        responses = \1
 
 
 def with_own_bases(source: str) -> str:
-    """Return the module with messages and stubs that use orbit-lite's bases, which are much faster than betterproto's.
+    """Rewrite the source of a module from betterproto's generator, so that it uses orbit-lite's base classes.
 
-    Closing a stub's stream also ends its call.
+    These bases of messages and stubs are much faster than betterproto's. The stubs' streaming methods are rewritten
+    too, so that closing a stream of replies also ends its gRPC call.
     """
     source, count = _BASE.subn(r"\1(orbit_lite.codec.\2):", source)
     if not count:

@@ -107,7 +107,11 @@ def _find_protoc() -> list[str]:
 
 
 def _find(source: str, include: Sequence[Path]) -> str:
-    """Return the absolute path of a source, or its name if only the library has it. Raises IoError if it is missing."""
+    """Find the .proto file `source`, and return its absolute path.
+
+    If it is not on disk, but orbit-lite ships a file of that name, return `source` unchanged. Raises IoError if neither
+    is the case.
+    """
     for path in (Path(source), *(folder / source for folder in include)):
         if path.is_file():
             return os.path.abspath(path)
@@ -126,7 +130,10 @@ def _import_name(found: str, include: Sequence[Path]) -> str:
 
 
 def _read(file: Path) -> bytes:
-    """Return a generated file's content. In a module, undo git's conversion of line ends to CRLF."""
+    """Return a generated file's content.
+
+    In a .py file, CRLF is converted to LF, because git may have changed the line ends.
+    """
     content = file.read_bytes()
     return content.replace(b"\r\n", b"\n") if file.suffix == ".py" else content
 

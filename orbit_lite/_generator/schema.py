@@ -50,7 +50,10 @@ class _File(Message):
 
 @dataclass(eq=False, repr=False)
 class _Imports(Message):
-    """The imports of a FileDescriptorProto. betterproto's class lacks the `import option` of edition 2024."""
+    """A FileDescriptorProto of which only the imports are decoded.
+
+    betterproto's own class would not do, because it lacks the field for `import option`, which edition 2024 has added.
+    """
 
     dependency: list[str] = betterproto.string_field(3)
     option_dependency: list[str] = betterproto.string_field(15)
@@ -139,10 +142,10 @@ class Schema:
         return file.name, file
 
     def _files_of_library(self, needed: Sequence[str]) -> set[str]:
-        """Return those of the `needed` .proto files whose classes orbit_proto already has, and need not be generated.
+        """Return those of the `needed` .proto files that need not be generated, because orbit_proto has their classes.
 
-        A file is left out if it uses a type from another file that must be generated. The class in orbit_proto would
-        refer to orbit_proto's own class for that type, not to the generated class.
+        A file must be generated after all if it uses a type from another file that is generated. Otherwise its class
+        from orbit_proto would refer to orbit_proto's version of that type, instead of the newly generated class.
         """
         found = {name for name in needed if library.covers(self.pool, self._files[name])}
         while altered := {name for name in found if not found.issuperset(self._files_used_by(name))}:
@@ -218,7 +221,7 @@ class Schema:
 
 
 def is_in_betterproto(full_name: str) -> bool:
-    """Return whether betterproto has the class of an extended message, as for the options in descriptor.proto."""
+    """Return whether betterproto ships a class for this message type, such as `google.protobuf.FieldOptions`."""
     package, _, name = full_name.rpartition(".")
     return package == "google.protobuf" and hasattr(pb, name)
 

@@ -112,7 +112,11 @@ class JobDefinition:
         return cast(ActorType, actor_type_of(self.cls)).methods[_WORKFLOW].typed()
 
     def hosted_class(self) -> type:
-        """Return the actor class for a node to host. Raises ConfigurationError if no caller could launch the job."""
+        """Return the actor class that runs the job, for a node to host.
+
+        Raises ConfigurationError if the job could never be launched, because a type in its annotations cannot be
+        serialized.
+        """
         _ = self.method
         return self.cls
 

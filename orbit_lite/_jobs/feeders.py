@@ -61,10 +61,13 @@ class Feeders:
 
     @property
     def part(self) -> Part:
-        """The node component that starts and stops the feeders, the background tasks that start runs for outside work.
+        """The node component that starts and stops the feeders.
 
-        In the node's list of components, put it after those that run actors. Components stop in reverse order, so the
-        feeders then stop while actors can still be called.
+        A *feeder* is a background task that starts workflow runs for work that waits outside the cluster, such as the
+        rows of Django's outbox.
+
+        In the node's list of components, put this one after the components that run actors. Components stop in reverse
+        order, so the feeders then stop while actors can still be called.
         """
         return Part("feeders", start=self._start, drain=self._stop, close=self._stop)
 

@@ -47,11 +47,13 @@ class LaunchOptions(TypedDict, total=False):
 class Job(Generic[_Parameters, _Result]):
     """A function that nodes run in the background. `@jobs.job` returns it.
 
-    A job is not callable, because a direct call in a workflow would be repeated by each replay.
+    A job is not callable: start it with `launch` or `run`. A workflow's code is replayed, so a direct call in a
+    workflow would run the function again at each replay.
 
     Attributes:
-        name: the group's name and its own, as in "shop.send". Commands take it as an actor type.
-        function: the plain function, which you can call here and now.
+        name: the name of the job's group, a dot, and the job's own name, as in "shop.send". `orbit-lite` commands
+            accept this name where they expect an actor type.
+        function: the undecorated function. Call it to run the job's code directly, in the calling process.
     """
 
     def __init__(self, definition: JobDefinition, router: Router) -> None:

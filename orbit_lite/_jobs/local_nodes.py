@@ -54,7 +54,10 @@ class LocalNodes:
         self._entries.pop(caller, None)
 
     def find(self, actor_type: str) -> Entry | None:
-        """Return the newest node that hosts the actor type, else the newest in-memory node of a test, else None."""
+        """Return the most recently registered node that hosts the actor type.
+
+        If no node hosts it, return the most recently registered in-memory test node, or None if there is none.
+        """
         in_memory = None
         for entry in reversed(self._entries.copy().values()):
             if entry.hosts(actor_type):

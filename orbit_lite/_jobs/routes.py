@@ -59,7 +59,10 @@ def refuse_blocking() -> None:
 
 
 class Router:
-    """Chooses the route for each launch of a group's jobs, and owns the client for a cluster outside this process."""
+    """Chooses the node or client through which the jobs of one group are launched.
+
+    If no suitable node runs in this process, it uses its own client, which it creates at the first need.
+    """
 
     @cached_property
     def _client(self) -> BlockingClient:

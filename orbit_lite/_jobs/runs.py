@@ -74,7 +74,7 @@ class Start:
         self._arguments = start_arguments(run_id, arguments, placement, waits=False)
 
     async def save(self, caller: ActorCaller) -> None:
-        """Create the run, unless it exists. Raises OrbitError."""
+        """Create the workflow run through `caller`, unless a run with its id already exists. Raises OrbitError."""
         await caller.invoke(self._actor, self._method, self._arguments)
 
 
@@ -156,7 +156,7 @@ async def _saved_rows(host: RunHost) -> tuple[RunRow | None, StepRow | None, lis
 
 
 def is_last_attempt() -> bool:
-    """Return whether the step has no retry left."""
+    """Return whether the workflow step that calls this is in its last attempt, and will not be retried if it fails."""
     return cast(StepJobs, current_step.get()).is_last
 
 
@@ -170,7 +170,7 @@ def has_timed_out() -> bool:
 
 
 async def earlier_failures(context: ActorContext) -> list[Failure]:
-    """Return the failed attempts of the step."""
+    """Return the earlier, failed attempts of the workflow step that calls this."""
     if _is_first_attempt():
         return []
     _, _, failures = await _saved_rows(_host_of(context))
@@ -178,7 +178,10 @@ async def earlier_failures(context: ActorContext) -> list[Failure]:
 
 
 def earlier_failures_sync(context: ActorContext) -> list[Failure]:
-    """Return the failed attempts of the step. This blocks, and is for a step that runs in a thread."""
+    """Return the earlier, failed attempts of the workflow step that calls this.
+
+    This is the blocking form of `earlier_failures`, for a step that runs in a thread.
+    """
     if _is_first_attempt():
         return []
     return asyncio.run_coroutine_threadsafe(earlier_failures(context), _host_of(context).loop).result()
@@ -201,5 +204,5 @@ async def call_in_worker(function: Callable[[], Any]) -> Any:
 
 
 def check_result(value: object, what: str) -> None:
-    """Raise SerializationError if the run could not save a value."""
+    """Raise SerializationError if a workflow run could not save `value` as a result. `what` names it in the message."""
     text_of(value, None, what)

@@ -48,7 +48,10 @@ class _BlockingWorkerClient(BlockingClient):
 
 @cache
 def client_of(node: NodeAddress) -> BlockingClient:
-    """Return a worker's client for its node. Raises ConfigurationError."""
+    """Return a client with which a worker process calls the node that has started it.
+
+    Raises ConfigurationError, for example if that node is an in-memory test node, which has no address.
+    """
     if not node.url:
         raise ConfigurationError("a worker process cannot reach a node in memory: test this with an OrbitNode")
     return _BlockingWorkerClient(node)

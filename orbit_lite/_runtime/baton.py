@@ -72,10 +72,11 @@ def in_place_of(loop: asyncio.AbstractEventLoop, send: Callable[[bytes], bool], 
 
 
 def is_borrowing(loop: asyncio.AbstractEventLoop) -> bool:
-    """Return whether this thread is inside `in_place_of`, where it uses the objects of the sleeping event loop.
+    """Return whether this thread is inside `in_place_of`, which uses a sleeping event loop's objects from outside.
 
-    The loop cannot run during that time, so this thread must not wait for it. A finalizer needs to check this, because
-    the garbage collector may run it in the middle of `in_place_of`.
+    `in_place_of` keeps the loop from running, so this thread would deadlock if it waited for the loop meanwhile. A
+    finalizer must check this before it waits for the loop, because the garbage collector may run the finalizer in the
+    middle of `in_place_of`.
     """
     baton = _batons.get(loop)
     return baton is not None and baton.borrower == threading.get_ident()

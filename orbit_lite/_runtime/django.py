@@ -61,12 +61,15 @@ def close_stale_connections() -> None:
 
 
 def close_connections() -> None:
-    """Close all connections of a thread that ends."""
+    """Close all Django database connections of the current thread. Call this when the thread has finished its work."""
     _for_each_connection(lambda connection: connection.close())
 
 
 def _close_broken_connections() -> None:
-    """Close this thread's broken connections. Old ones stay open, because another task may be reading from a cursor."""
+    """Close this thread's Django database connections that no longer work.
+
+    Connections that are merely past their maximum age stay open, because another task may be reading from a cursor.
+    """
 
     def close_if_broken(connection: Any) -> None:
         if connection.connection is not None and not connection.is_usable():
@@ -93,9 +96,9 @@ class AsyncStep:
 
 
 def _queue_check() -> bool:
-    """Schedule a check for broken connections on the thread that `sync_to_async` shares.
+    """Schedule `_close_broken_connections` on the one thread on which `sync_to_async` runs Django's ORM calls.
 
-    Return False without Django.
+    Return False, and do nothing, if the program does not use Django.
     """
     if _connection_handler() is None or "asgiref.sync" not in sys.modules:
         return False
@@ -130,7 +133,8 @@ def current_settings() -> dict[str, object] | None:
 def set_up(values: dict[str, object]) -> None:
     """Set Django up in a worker process, with the settings of the node that started the worker.
 
-    The settings module would not do: in a test, the node's settings differ from it, and name another database.
+    It would not be enough to import the project's settings module. In a test, the node's settings differ from those in
+    that module, and name another database.
     """
     settings = importlib.import_module("django.conf").settings
     if not settings.configured and not os.environ.get("DJANGO_SETTINGS_MODULE"):

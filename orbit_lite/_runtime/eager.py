@@ -83,7 +83,10 @@ elif AVOIDS_FINALIZERS:
         return task
 
     def _finalize(task: asyncio.Task[None]) -> None:
-        """Clean up a task that has no finalizer: remove it from `all_tasks`, and log an unretrieved error."""
+        """Clean up a finished task from `start_now`: remove it from `all_tasks`, and log an unretrieved error.
+
+        This does not happen by itself, because `start_now` creates its tasks without a finalizer.
+        """
         task_references().discard(ref(task))
         task.__del__()
 

@@ -50,8 +50,9 @@ def need_ssl(what: str = "TLS") -> None:
 def need_threads(what: str, count: int = 1) -> None:
     """Raise ConfigurationError unless `count` threads can start now. `what` names the feature that needs them.
 
-    Call this before the first use of asyncio's default executor. Once that executor exists, `asyncio.run` starts a
-    thread to shut it down, which would fail too on a host without threads.
+    Call this before the first use of asyncio's default executor. That use creates the executor, even if it then fails
+    to start a thread. At its end, `asyncio.run` would need another thread to shut the executor down, and so would fail
+    with a second error.
     """
     done, threads = threading.Event(), list[threading.Thread]()
     try:

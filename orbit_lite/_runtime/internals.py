@@ -38,9 +38,9 @@ def leave_task(loop: asyncio.AbstractEventLoop, task: asyncio.Task[Any]) -> None
 
 
 def task_references() -> set[ref[asyncio.Task[Any]]]:
-    """Return the set of weak references behind `asyncio.all_tasks` on Python 3.11.
+    """Return the internal set of weak references from which `asyncio.all_tasks` reads on Python 3.11.
 
-    Remove each reference that you add.
+    A reference that you add to this set is not removed when its task dies, so you must remove it yourself.
     """
     references: set[ref[asyncio.Task[Any]]] = asyncio.tasks._all_tasks.data  # type: ignore[attr-defined]
     return references
@@ -80,7 +80,7 @@ class CustomLoop(asyncio.AbstractEventLoop):
     """The base class for an event loop that manages its own timers."""
 
     def on_timer_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Forget a timer. Its `cancel` calls this."""
+        """Remove a cancelled timer from the loop's timers. `TimerHandle.cancel` calls this."""
         raise NotImplementedError
 
     def convert_set(self, futures: set[Any]) -> set[Any]:
@@ -92,7 +92,10 @@ class CustomLoop(asyncio.AbstractEventLoop):
 
 
 class ManualLoop(asyncio.SelectorEventLoop):
-    """The base of a loop that runs its callbacks itself, and never sleeps."""
+    """The base class for an event loop that never waits for I/O or timers.
+
+    A subclass decides when the callbacks run, by implementing `run_callbacks`.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -151,7 +154,10 @@ def selector_of(loop: asyncio.AbstractEventLoop) -> selectors.BaseSelector | Non
 
 
 def next_timer(loop: asyncio.BaseEventLoop) -> float | None:
-    """Return when the first timer of one of asyncio's own loops is due, if it has any."""
+    """Return the time at which a loop's earliest timer is due, or None if it has no timer.
+
+    This works only for asyncio's own loops.
+    """
     timers: list[asyncio.TimerHandle] = loop._scheduled  # type: ignore[attr-defined]
     return timers[0].when() if timers else None
 
@@ -162,7 +168,7 @@ def set_clock_resolution(loop: asyncio.BaseEventLoop, seconds: float) -> None:
 
 
 def raw_socket(wrapped: object) -> object:
-    """Return the socket behind a transport's extra info "socket"; None with uvloop."""
+    """Return the real socket inside the wrapper from `transport.get_extra_info("socket")`, or None with uvloop."""
     return getattr(wrapped, "_sock", None)
 
 
@@ -170,7 +176,11 @@ def raw_socket(wrapped: object) -> object:
 
 
 def context_of_callback(frame: FrameType) -> Context:
-    """Return the context in which a frame of `run_handle` runs its callback. Raises KeyError if the frame has ended."""
+    """Return the `contextvars` context of a callback that the event loop is running.
+
+    `frame` is the stack frame of `asyncio.Handle._run` (`run_handle`) that has called the callback. Raises KeyError if
+    that frame has ended.
+    """
     context: Context = frame.f_locals["self"]._context
     return context
 
@@ -204,7 +214,7 @@ def awaited_by(task: asyncio.Task[Any]) -> asyncio.Future[Any] | None:
 
 
 def has_finished_read(transport: asyncio.BaseTransport) -> bool:
-    """Return whether a proactor transport has read data from its socket that the protocol has not received yet."""
+    """Return whether a transport of Windows' proactor loop holds data that it has not yet passed to its protocol."""
     read = getattr(transport, "_read_fut", None)
     return read is not None and (read.done() or not read._ov.pending)
 

@@ -79,9 +79,10 @@ class News:
 def _when_tasks_are_cancelled(
     loop: asyncio.AbstractEventLoop, close: Callable[[], Awaitable[None]]
 ) -> Callable[[], object]:
-    """Await `close()` when the loop cancels its tasks at its end. Return a function that cancels this.
+    """Arrange to await `close()` when all tasks of the loop are cancelled, as at the end of `asyncio.run`.
 
-    It replaces `before_close` for a loop whose `close` method cannot be hooked.
+    Return a function that undoes this arrangement. This is the fallback of `before_close`, for a loop whose own `close`
+    method cannot be replaced.
     """
 
     async def wait() -> None:
@@ -114,7 +115,11 @@ def _hook_of(loop: asyncio.AbstractEventLoop) -> _Hook | None:
 
 
 class _Hook:
-    """Replaces a loop's `close`: it cancels pending futures, runs the registered closers, and closes the loop."""
+    """A replacement for an event loop's `close` method, which cleans up before it closes the loop.
+
+    It cancels the futures that were passed to `cancel_before_close`, and awaits the functions that were passed to
+    `before_close`.
+    """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.closers: dict[Callable[[], Awaitable[None]], None] = {}

@@ -24,7 +24,10 @@ _known_classes: set[type] = set()
 
 
 def is_known(loop: AbstractEventLoop) -> bool:
-    """Return whether the loop's own class is asyncio's, uvloop's or ours."""
+    """Return whether the loop's class is defined by asyncio, uvloop or orbit-lite.
+
+    A subclass that is defined elsewhere does not count.
+    """
     if type(loop).__module__.partition(".")[0] not in _KNOWN_PACKAGES:
         return False
     _known_classes.add(type(loop))
@@ -32,7 +35,10 @@ def is_known(loop: AbstractEventLoop) -> bool:
 
 
 def may_nest(loop: AbstractEventLoop) -> bool:
-    """Return whether code on this loop may re-enter the loop, as with nest_asyncio, or the loop's class is unknown."""
+    """Return whether code on this loop may run the same loop recursively, as nest_asyncio allows.
+
+    To be safe, also return True for a loop of an unknown class.
+    """
     if type(loop) not in _known_classes and not is_known(loop):
         return True
     # The import counts, too: a task may call `apply` and run the loop in one step, when it is too late to ask.

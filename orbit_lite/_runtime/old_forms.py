@@ -55,10 +55,12 @@ class ParkedTask:
         leave_task(self._loop, self.task)
 
     def run(self, coroutine: Coroutine[Any, Any, None]) -> bool:
-        """Run a coroutine as this task, until the coroutine ends or first has to wait. Call `enter` first.
+        """Start a coroutine right now, as a part of this task. Call `enter` first.
 
-        Return True if it has ended, so that the task is free for the next coroutine. Otherwise the task runs the rest
-        of it in the background. The coroutine must not raise, except to end the process.
+        Return True if the coroutine has ended without having to wait. The task is then free for the next coroutine.
+        Return False as soon as the coroutine has to wait. The task then runs the rest of it in the background.
+
+        The coroutine must raise no exception, other than one that ends the process.
         """
         context, steps = copy_context(), coroutine.__await__()
         try:

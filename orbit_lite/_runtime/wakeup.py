@@ -138,7 +138,10 @@ class Wakeup(FutureLike):
 
 
 def fire_all(wakeups: Iterable[Wakeup], loop: asyncio.AbstractEventLoop) -> None:
-    """Continue several tasks, one after the other; in the loop's next turn if a task is running now."""
+    """Resume the tasks that wait on these wakeups, one after the other.
+
+    They normally resume within this call. If the caller is itself a task, they resume in the loop's next iteration.
+    """
     left = iter(wakeups)
     try:
         if FAST and asyncio.current_task(loop) is None:

@@ -39,9 +39,9 @@ class Commit:
     Attributes:
         actors: The changed actors, as `actor_to_text` writes them.
         waiting: The futures that complete when the commit has succeeded or failed.
-        moments: For tracing: where in its trace each call was that has made one of the changes.
+        moments: The tracing contexts of the calls that have made the changes.
         data: The bytes that `encode` has returned.
-        parts: How many parts have been sent, if the commit is larger than an entry.
+        parts: A commit that is larger than a log entry is sent in parts. This is how many have been sent.
         version: The oldest version of the log's entry format that can encode this commit.
         index: The index of the log entry in which the commit was accepted or refused.
     """
@@ -70,7 +70,10 @@ class Commit:
 
     @property
     def novelty(self) -> str:
-        """The feature of this commit that needs a newer format of log entries than version 1, for error messages."""
+        """A phrase for error messages that says why this commit does not fit version 1 of the log's entry format.
+
+        An example is "a nested transaction with an id".
+        """
         if self.version >= 3:
             return "an event, a run, or a change of a collection or an index"
         if self.set.nested:
@@ -127,9 +130,9 @@ class Commit:
         """Return whether an actor's later change can be merged into this commit without putting this commit at risk.
 
         Merged changes succeed or fail together, so the later change must add no reason for the store to refuse them. It
-        must not need a newer entry format, and it must have the same keys in unique indexes.
+        must not need a newer entry format, and it must leave the actor's keys in unique indexes as they are.
 
-        A change that only adds index keys, and leaves the actor's version as it is, is never merged.
+        Both changes must also advance the actor's version. So a change that only adds index keys is never merged.
         """
         earlier, change = self.changes[0], later.changes[0]
         return (
@@ -179,10 +182,12 @@ class Commit:
         return self.data
 
     def _shorten(self, room: int) -> bool:
-        """Make the commit smaller, by replacing the long results of calls that it saves with placeholders.
+        """Make the commit smaller, by replacing long call results in it with placeholders.
 
-        Return whether the commit saves any results, long or not. Raises SerializationError if the commit has a single
-        actor, whose state alone is larger than `room` bytes.
+        A commit saves the results of its calls, so that a retried call can get the same result. Return whether this
+        commit has any such results, even if none was long enough to replace.
+
+        Raises SerializationError if the commit changes a single actor, whose state alone is larger than `room` bytes.
         """
         if self.is_single and (size := len(self.changes[0].state or b"")) > room:
             raise SerializationError(f"the state has {size:,} bytes, and max_entry_bytes allows at most {room:,}")
@@ -217,7 +222,10 @@ def _shortened(answers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _stand_in(call: str, answer: str) -> str:
-    """Return the placeholder that a retry of the call gets in place of an answer that is too large to keep."""
+    """Return a short placeholder to save in place of a call's answer that is too large.
+
+    A retry of the call then gets this placeholder as its answer.
+    """
     if (failure := failure_in(answer)) is not None:
         return Failure(failure.message[:_SHORT]).to_answer()
     if delivery_of(call) is not None:

@@ -90,9 +90,9 @@ class Snapshot(Protocol):
     def answers(self) -> Iterator[tuple[str, str, str, str]]:
         """Yield (actor, call id, answer, note) for the saved answers of calls. Answers without a note are skipped.
 
-        A note is a second text that was saved for the same call. For a call with an idempotency key, it is the entry
-        which shows that the key is used. For other calls, it is the text under `METHOD_OF`, which names the called
-        method.
+        A note is a second text that was saved with the answer, and says which method was called. For a call with an
+        idempotency key, the note is the key reservation, the entry which shows that the key is used. For other calls,
+        it is stored under `METHOD_OF`.
         """
 
     def outcomes(self) -> Iterator[tuple[str, str]]:

@@ -213,8 +213,9 @@ def write_commit(told: ChangeSet, changes: Sequence[Change], actors: Sequence[st
     """Encode a commit for a log entry.
 
     Args:
-        told: The commit as it was requested. Only the facts about its transaction and nested transactions are used.
-        changes: The changes to write, instead of those in `told`.
+        told: Supplies the id, result and beginning of the commit's transaction, and of its nested transactions. Its
+            changes are ignored.
+        changes: The changes to encode.
         actors: The actor of each change, as `actor_to_text` writes it.
 
     Raises:

@@ -32,18 +32,24 @@ from orbit_lite.storage.refounding import latest_configuration
 
 
 def had_log(data_dir: Path) -> bool:
-    """Return whether a data folder shows that its node once had a Raft log. Raises as `kept_name` does."""
+    """Return whether the files in a data folder show that its node once had a Raft log.
+
+    Raises ConfigurationError if the file with the node's identity is damaged or has a newer format, and IoError if that
+    file cannot be read.
+    """
     return _was_member(data_dir) or (data_dir / CLUSTER_FILE).exists() or any((data_dir / ACTORS).glob(f"{FILE}*"))
 
 
 def check_data_dir(data_dir: Path, *, is_joining: bool) -> str:
-    """Check that a node which opens this folder would find all the data that it has acknowledged.
+    """Check that a node's data folder still has all the data whose saving the node has acknowledged.
 
     Args:
-        is_joining: Whether the node asks a cluster for its state if it has none.
+        is_joining: Whether the node will join a running cluster. A missing or empty log is then no error, because the
+            node can get the state from that cluster.
 
     Returns:
-        A description of the damage, if the records must be rebuilt from the log; else an empty string.
+        Normally an empty string. If the file of the actors' records is damaged, but can be rebuilt from the log, a
+            description of the damage.
 
     Raises:
         StoreCorrupt: Acknowledged data is missing.

@@ -25,9 +25,10 @@ from orbit_proto.orbit import lite
 
 
 def signatures_of(actor: str) -> str:
-    """Return the name of the internal index that records which indexes each actor of a type is listed in.
+    """Return "Type:" for an actor of the type `Type`. This is the name of an internal index of that type.
 
-    The type is that of `actor`. The name is `Type:`, which is also the prefix of the names of the type's other indexes.
+    For each actor, the internal index records the names of the indexes that list the actor. "Type:" is also the prefix
+    of the stored names of the type's other indexes.
     """
     return actor[: actor.index(":") + 1]
 
@@ -102,7 +103,9 @@ class IndexEntries:
         return (actor for _, actor in self.scan(index, start, end, is_reversed))
 
     def lacking(self, prefix: str, names: Collection[str], after: str = "", is_reversed: bool = False) -> Iterator[str]:
-        """Return the saved actors of a type that lack any of the indexes `names`, sorted. Without names, return all.
+        """Return the saved actors of a type that are not yet listed in all of the indexes `names`, sorted.
+
+        If `names` is empty, return all saved actors of the type.
 
         Args:
             prefix: The type's name and a colon, as `signatures_of` returns it.
@@ -177,7 +180,13 @@ class IndexEntries:
         return None
 
     def _gained(self, actor: str, packed: bytes | None) -> list[tuple[str, bytes]]:
-        """Return (index, key) for each unique or reserved key in `packed` that the actor does not have yet."""
+        """Return the keys that an actor would newly occupy in unique indexes, each as (index name, key).
+
+        This includes keys that the actor only reserves, for a two-phase commit.
+
+        Args:
+            packed: The actor's new keys in all its indexes, encoded as bytes.
+        """
         if not packed or packed == self._layers.recent.index_keys.get(actor):
             return []
         keys = unpack_index_keys(packed)

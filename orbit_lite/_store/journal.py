@@ -118,20 +118,22 @@ class Log(Protocol):
     """
 
     async def propose(self, machine: str, data: bytes, *, version: int = ..., timeout: float | None = ...) -> bytes:
-        """Commit an entry to a state machine, and return its reply; see `RaftConsensus.propose`.
+        """Commit a log entry for the named state machine, and return the machine's reply; see `RaftConsensus.propose`.
 
-        An empty entry has no effect on the records.
+        Empty `data` changes no actor's record. The journal proposes it to test whether all members can read `version`.
         """
 
 
 @dataclass(slots=True)
 class _Question:
-    """A request other than a commit, such as to claim actors or abort transactions, that waits for a log entry.
+    """A request that waits to be sent in a log entry, and is not a commit.
+
+    Examples are a request to take actors over (a claim), and a request to abort transactions.
 
     Attributes:
         kind: The name of the list in `Draft` to which `items` are added, such as "claims" or "aborts".
-        waiting: The futures of the callers. For "aborts", their result is the outcome of the first transaction in
-            `items`. For other kinds, it is the index of the log entry.
+        waiting: The futures of the callers. They get the index of the log entry as their result. If `kind` is "aborts",
+            they get the outcome of the first transaction in `items` instead.
     """
 
     kind: str
@@ -377,21 +379,22 @@ class Journal:
         return claimed
 
     def _claim_early(self, actor: AddressableReference) -> None:
-        """Send an actor's claim ahead of time, in the same log entry that places the actor on this node.
+        """Send an actor's claim ahead of time, in the same log entry that asks to place the actor on this node.
 
-        A claim takes the actor over, so that no other node can save it. Afterwards call either `claim` or
-        `_drop_claim`. `claim` then needs no log entry of its own, unless the actor was claimed again in between.
+        A *claim* takes the actor over, so that no other node can save its state. After this method, call `claim` to use
+        the early claim, or `_drop_claim` to abandon it. `claim` then needs no log entry of its own, unless the actor
+        was claimed again in between.
 
-        The directory may place the actor on another node after all. At worst, this claim then makes the store refuse
-        one commit of that node.
+        The directory may decide to place the actor on another node instead. The early claim then does little harm: at
+        worst, the store refuses one commit of that other node.
         """
         if (name := actor_to_text(actor)) not in self._early and name not in self._held:
             self._early[name] = self._ask("claims", _encoded(name))
 
     def _early_record(self, name: str) -> Life | None:
-        """Return the actor's record from the claim that `_claim_early` has sent.
+        """Return an actor's record, if this node has taken the actor over by the request that `_claim_early` has sent.
 
-        Return None if there is no such claim, it is not applied yet, or the actor was claimed again since.
+        Return None if no such request was sent, if it is not applied yet, or if the actor was taken over again since.
         """
         if (early := self._early.get(name)) is not None and early.done() and isinstance(self._store, RecordsMachine):
             with suppress(OrbitError):
@@ -399,10 +402,10 @@ class Journal:
         return None
 
     def _take_claim(self, actor: AddressableReference) -> Life | None:
-        """Do the work of `claim` without waiting, if the claim that `_claim_early` has sent is already applied.
+        """Take an actor over without waiting, and return its record. This is a fast path for `claim`.
 
-        Return the actor's record. The early claim is then used up. Return None if waiting is necessary, and the caller
-        must use `claim`.
+        It works only if `_claim_early` has sent the request ahead of time, and the store has already applied it. That
+        request is then used up. Return None if waiting is necessary; the caller must then use `claim`.
         """
         claimed = self._early_record(name := actor_to_text(actor))
         if claimed is None or prepared_state(claimed.state) is not None:
@@ -441,8 +444,9 @@ class Journal:
     def _release(self, actor: AddressableReference, node_id: NodeId, epoch: int) -> asyncio.Future[Any] | None:
         """Tell the directory, through the log, that an actor no longer runs on a node.
 
-        The request normally waits a moment, so that it can share an entry that is sent anyway. If the same request is
-        made again meanwhile, a call is waiting for it, and it is sent at once.
+        The request is normally delayed a moment, so that it can share a log entry that is sent anyway. If the same
+        request is made again during the delay, that means that some actor call is waiting for it. It is then sent at
+        once.
 
         Returns:
             A future that completes when the entry has been committed or has failed. None if the journal is closed, or
@@ -576,7 +580,8 @@ class Journal:
         """Send a log entry, and report its outcome to the callers whose commits and requests it carries.
 
         Args:
-            taken: How many changes and requests had arrived since the previous entry.
+            taken: How many changes and requests had arrived between the previous entry and this one. The journal uses
+                this to estimate how many callers to wait for before it sends the next entry.
         """
         try:
             with joint("entry", [*chain(*map(_MOMENTS, entry.commits))]):
@@ -760,9 +765,10 @@ class Journal:
             self._packing.add_done_callback(lambda _: self._has_asked_to_pack.set())
 
     async def _begin_to_pack(self) -> None:
-        """Move on to newer binary (*packed*) formats for log entries, each as soon as all members can read it.
+        """Upgrade the format of this journal's log entries, from protobuf to each newer *packed* binary format in turn.
 
-        This runs in the background, and keeps asking the log whether they can. Meanwhile commits use the older format.
+        A format is used as soon as all members can read it. This runs in the background, and repeats that check until
+        it succeeds. Meanwhile commits use the older format.
         """
         version = FIRST_PACKED
         while version <= self._newest:
@@ -898,10 +904,10 @@ def _encoded(*names: str) -> list[bytes]:
 
 
 def _final(transaction: str) -> str:
-    """Return a made-up transaction id, which serves to record that `transaction` was aborted and must not be retried.
+    """Derive a second, made-up transaction id, which serves as a flag that `transaction` must never be retried.
 
-    To make that record, the journal aborts the made-up id together with the real one. Nodes of every release remember
-    the ids of aborted transactions, so even older nodes keep the record.
+    The journal sets the flag by aborting the made-up id together with the real one. Nodes of every release remember the
+    ids of aborted transactions, so even older nodes store the flag.
     """
     return f"\0final {hashlib.sha256(transaction.encode(errors='surrogatepass')).hexdigest()}"
 

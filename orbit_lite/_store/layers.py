@@ -171,10 +171,17 @@ class Tables(Protocol):
         """
 
     def calls_at(self, at_ms: int, limit: int) -> Sequence[StoredCall]:
-        """Return the scheduled calls whose next attempt is at `at_ms`, by number. Parked calls have the time 0."""
+        """Return the scheduled calls whose next attempt is at `at_ms`, sorted by their number (their id).
+
+        With `at_ms=0`, this returns the parked calls, which are no longer retried.
+        """
 
     def calls_after(self, position: tuple[int, int], limit: int) -> Sequence[StoredCall]:
-        """Return the scheduled calls that follow a (time, number) position, in the order of `due`."""
+        """Return up to `limit` scheduled calls that come after `position`, sorted as in the method `due`.
+
+        Args:
+            position: A pair of the time of a call's next attempt, and the call's number (its id).
+        """
 
     def number(self, actor: str, name: str) -> int | None:
         """Return the number of the actor's scheduled call of this name."""
@@ -199,10 +206,13 @@ class Tables(Protocol):
         """
 
     def index_keys(self, actor: str) -> bytes:
-        """Return the actor's packed index keys; empty if it has none."""
+        """Return the actor's keys in all its indexes, encoded as bytes; empty if it has none."""
 
     def scan_index(self, index: str, start: Position, end: Position | None, is_reversed: bool) -> Iterator[Position]:
-        """Yield the (key, actor) entries of an index in a range. `index` is its stored name; see `entries_of`."""
+        """Yield the (key, actor) entries of an index in a range.
+
+        `index` is the name under which the index is stored, which begins with the actor type; see `entries_of`.
+        """
 
 
 class Layers:

@@ -139,9 +139,11 @@ class RecordsMachine:
         The store keeps the results of calls for a while, so that a caller who retries gets the same result. These
         results expire by this clock.
 
-        The clock continues from the time in the last log entry, and stops a few seconds after it until the next entry
-        comes. All members have the same entries, so their clocks agree regardless of when they started. During an
-        outage no entries come, so no result expires while its caller cannot ask for it.
+        The clock runs on from the time in the last log entry. All members have the same entries, so their clocks agree,
+        regardless of when each member started.
+
+        If no new entry comes for a few seconds, the clock stops until one does. During an outage no entries come, so
+        the clock stands still. A result therefore cannot expire while its caller is unable to retry.
         """
         last, now = self.state.head.now_ms, time.monotonic_ns() // 1_000_000
         self._clock_ms = min(max(last, self._clock_ms + now - self._advanced_ms), last + _IDLE_MS)
@@ -179,8 +181,8 @@ class RecordsMachine:
     def _pass_over(self, index: int, data: bytes) -> None:
         """Replay a log entry whose changes are already in the records file, as happens after a restart.
 
-        The records are not changed. But the entry may also place actors on nodes, or remove them. The directory is
-        rebuilt from the log, so these requests are passed to it again.
+        The records are not changed. But the entry may also have requests for the directory, which tracks the node on
+        which each actor runs. The directory is rebuilt from the log, so those requests are passed to it again.
         """
         if may_have_homes(data):
             entry = read_entry(data)
@@ -219,7 +221,10 @@ class RecordsMachine:
         return asyncio.to_thread(wait, [self._writing], _BACKLOG_PATIENCE)
 
     def ask(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
-        """Run a query function on the actors' records under the lock, and return its result. Raises as `apply` does."""
+        """Call `question` with the actors' records while holding this machine's lock, and return its result.
+
+        Raises the same errors as `apply`.
+        """
         try:
             with self._lock:
                 if self.state.skipped >= _MOST_SKIPPED and self._is_whole and self._is_restored:
@@ -251,7 +256,11 @@ class RecordsMachine:
         return state
 
     async def take_due(self, now_ms: int, limit: int, under_way: Container[int]) -> list[StoredCall]:
-        """Return the scheduled calls to make next, except those `under_way`. The last call may not be due yet."""
+        """Return up to `limit` scheduled calls to make next, the earliest first.
+
+        The list ends with the first call that is not yet due at `now_ms`, if it gets that far. Calls whose numbers are
+        in `under_way` are left out.
+        """
         return self.due(limit, under_way, now_ms) if limit else []
 
     def is_alive(self, actor: str, epoch: int) -> bool:
@@ -260,7 +269,10 @@ class RecordsMachine:
         return record is not None and record[0] == epoch
 
     def counts(self) -> Counts:
-        """Return the numbers of records, scheduled calls and parked calls, and when the next call is due."""
+        """Count the actors' records, their scheduled calls, and those calls that are parked (no longer retried).
+
+        The result also has the time at which the next scheduled call is due.
+        """
         head = self.state.head
         return Counts(head.records, head.calls, head.parked, next((call.at_ms for _, call in self.due(1)), None))
 
@@ -279,7 +291,10 @@ class RecordsMachine:
         return self.ask(lambda state: state.result(call, actor))
 
     def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
-        """Return the scheduled calls to try next, earliest first; see `RecordsState.due`. Raises as `apply` does."""
+        """Return the scheduled calls to try next, earliest first. Raises the same errors as `apply`.
+
+        `RecordsState.due` describes the arguments.
+        """
         return self.ask(lambda state: state.due(limit, skip, until_ms))
 
     def calls_of(self, actor: str) -> list[lite.RecordedCall]:
@@ -287,7 +302,11 @@ class RecordsMachine:
         return self.ask(lambda state: state.calls_of(actor))
 
     def _write_soon(self) -> None:
-        """Start writing the changes, unless the last write is still running. The caller must hold the lock."""
+        """Start writing the recent changes from memory to the SQLite tables. The caller must hold the lock.
+
+        If the previous write is still running, do nothing, unless the changes take too much memory. In that case, wait
+        for the previous write, and then start.
+        """
         if self._writing.done() or self.state.recent.weight >= _MOST_BYTES:
             self._interrupt_erasure()
             self._writing.result()
@@ -314,7 +333,10 @@ class RecordsMachine:
     # ------------------------------------------------------------ the file
 
     def flush(self) -> None:
-        """Return when the tables have everything that was applied before the call. Not for the event loop."""
+        """Wait until all log entries that were applied so far are written to the SQLite tables.
+
+        This blocks, so do not call it in the event loop.
+        """
         self._in_turn(self._begin_to_write)
 
     def _in_turn(self, begin: Callable[[], Future[_Answer]]) -> _Answer:
@@ -334,10 +356,12 @@ class RecordsMachine:
             self._fail(error)
 
     def _erase(self, *, with_answers: bool) -> str:
-        """Remove all traces of deleted data from the file. Return what prevented that, or an empty string.
+        """Remove all traces of deleted data from the records file; see `SqliteTables.erase`.
 
-        Entries are applied meanwhile. This blocks, so do not call it in the event loop. It raises as `apply` does. See
-        `SqliteTables.erase`.
+        Return an empty string on success, or else the reason why it was not possible.
+
+        The machine keeps applying log entries meanwhile. This blocks, so do not call it in the event loop. It raises
+        the same errors as `apply`.
         """
 
         def begin() -> Future[str]:
@@ -359,7 +383,7 @@ class RecordsMachine:
             self._interrupt_erasure()
 
     def _interrupt_erasure(self) -> None:
-        """Interrupt the erasure, if one is running. The caller must hold the lock."""
+        """Interrupt `_erase`, if it is now removing deleted data from the file. The caller must hold the lock."""
         if self._writing is self._erasing and not self._writing.done():
             self._tables.interrupt()
 
@@ -400,8 +424,8 @@ class RecordsMachine:
         Rows that were deleted in bulk are removed from the file only gradually. While the file still has such rows,
         return None, and the caller tries again.
 
-        This runs in place of a write to the file, and a write that raises stops all later writes. So an error is
-        returned instead of raised.
+        An error is returned instead of raised. This method is queued like a write to the file, and an exception would
+        count as a failed write, which stops all later writes.
         """
         try:
             if self._tables.has_garbage():
@@ -448,7 +472,8 @@ class RecordsMachine:
     def _snapshot(self) -> AbstractContextManager[Snapshot]:
         """Return a context manager that opens a read-only view of the records, for use in another thread.
 
-        Records in memory have one connection, which only this thread uses, so they are copied.
+        If the records are kept only in memory, the view is a copy. An in-memory SQLite database has just one
+        connection, and the other thread must not share it.
         """
         if self._folder is not None:
             return reading(self._reopen)
@@ -518,7 +543,10 @@ class RecordsMachine:
         self._is_emptied = draft is None
 
     def close(self) -> None:
-        """Write everything out, unless `apply` has failed, and release the file. Raises StoreFailed."""
+        """Write all applied entries to the records file, and close the file. Raises StoreFailed.
+
+        If `apply` has failed earlier, nothing more is written.
+        """
         try:
             if self._is_whole:
                 self.sync()
@@ -529,7 +557,10 @@ class RecordsMachine:
 
 
 def _copy_of_memory(tables: SqliteTables) -> tuple[int, SizedPieces]:
-    """Return a snapshot of in-memory tables. It goes through a temporary file, which works with every SQLite."""
+    """Return a snapshot of in-memory tables: the index of their last log entry, and their bytes in pieces.
+
+    The tables are copied to a temporary file and read back, because that works with every build of SQLite.
+    """
     with draft_in(None) as draft:
         with closing(SqliteTables(draft)) as copy:
             tables.copy_into(copy)
@@ -540,10 +571,13 @@ def _copy_of_memory(tables: SqliteTables) -> tuple[int, SizedPieces]:
 
 
 class LoneLog:
-    """The log of a node without consensus: it stores nothing, and applies each entry at once to a machine in memory.
+    """Stands in for the Raft log on a node that runs without Raft.
+
+    It stores nothing, and applies each entry at once to a state machine in memory.
 
     Args:
-        check: Called before each entry. It raises OrbitError when the node is not alone.
+        check: Called before each entry. It raises OrbitError if the records must not be kept only in memory, for
+            example because the cluster has other members.
     """
 
     _is_private = True

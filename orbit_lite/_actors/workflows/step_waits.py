@@ -26,9 +26,9 @@ _Send: TypeAlias = Callable[..., Awaitable[JsonText]]
 class StepWaits(Waits):
     """Tracks the actor calls that one attempt at a workflow step is waiting for.
 
-    The step's run may occupy *slots* in queues that limit how many runs are active. A call may wait for another run
-    that needs such a slot, and so could never begin. Therefore the step lends its run's slots to that run while it
-    waits.
+    A queue limits how many runs are active, by giving each active run one of its *slots*. The step may call an actor
+    that in turn waits for a second run. If that run needs the slot which the step's own run occupies, it could never
+    begin. So while the step waits, it lends the slots of its own run to the second run.
     """
 
     #: `activation.lending.keep_lending` for the step's run; None: it has no slots.

@@ -34,10 +34,11 @@ Ask = Callable[..., Awaitable[Any]]
 
 
 def stopped_name(action: Action, run_id: str) -> str:
-    """Return the name under which a transaction records that it cancels or terminates a workflow run.
+    """Return a marker by which a transaction's coordinator learns that the transaction has stopped a workflow run.
 
-    The run's actor cancels a scheduled call of this name, although no such call exists. The cancellation becomes part
-    of the transaction's changes, and so reaches the coordinator, where `waits_for` finds it.
+    The marker has the form of a scheduled call's name. When a transaction cancels or terminates a run, the run's actor
+    cancels a scheduled call of this name, although no such call exists. The name thus appears in the transaction's
+    changes, which go to the coordinator. There, `waits_for` looks for it.
     """
     return f"{STOPPED}{action} {run_id}"
 
@@ -45,7 +46,7 @@ def stopped_name(action: Action, run_id: str) -> str:
 def ask_by_node(system: ActorCaller, actor: AddressableReference, action: Action, run_id: str) -> Ask:
     """Return a function that sends an action, such as a cancellation, to a workflow run.
 
-    The node itself is the caller of that request. The request identifies the run by its actor and id alone, so the
+    The request is made in the name of the node itself. It identifies the run by its actor and id alone, so the
     workflow's name is not needed.
     """
 
@@ -86,13 +87,15 @@ def waits_for(system: ActorCaller, committed: ChangeSet) -> list[Callable[[float
 async def _wait(ask: Ask, run_id: str, deadline: float) -> None:
     """Wait until a run's cancellation or termination has reached its child runs, and their children in turn.
 
-    This polls by repeating the request to stop the run. Children hear of the stop only after it is committed. So if the
-    current actor call is running a method or has locked actors, this returns at once, and the wait takes place after
-    that call's commit.
+    This polls by repeating the request to stop the run.
+
+    Children learn of the stop only after it is committed. An actor call that is still running its method, or that has
+    locked actors, has not committed yet. Inside such a call, this function therefore returns at once, and arranges for
+    the wait to take place after the call's commit.
 
     Raises:
-        TimeoutError: not all children were reached in time. It is raised shortly before the deadline, so that the
-            caller gets this error, which says that the stop is saved, instead of a timeout of its own.
+        TimeoutError: not all children were reached in time. The message says that the stop is saved nevertheless. The
+            error is raised shortly before the deadline, so that it reaches the caller before the caller times out.
     """
     call = current_call.get()
     turn = current_turn.get()

@@ -110,7 +110,10 @@ class Check:
         self._signals: list[Signal] = []  # the signals that no run has taken yet
 
     async def add(self, part: Change) -> None:
-        """Check the next part of an actor's saved data; see `ScanSavedResponse`. Call `end` after the last part."""
+        """Check the next part of an actor's saved data. Call `end` after the last part.
+
+        A large actor arrives in several parts, as `ScanSavedResponse` describes.
+        """
         actor, state = part.actor, part.state
         if actor != self._actor:
             await self.end()
@@ -315,7 +318,8 @@ class Check:
     async def _check_data(self, subject: str, replay: Replay) -> None:
         """Replay an open workflow run with the new code, and report saved steps that would now get other arguments.
 
-        Such a difference may pause the run later. Call this only for a run that the new code would not pause at once.
+        A run is paused when its code no longer matches its saved steps. Different arguments may cause such a pause
+        later on. Call this only for a run that passes the first replay with the new code without being paused.
         """
         mismatch, is_reached = await foretell(replay)
         if mismatch is not None:
@@ -331,7 +335,10 @@ class Check:
 
 
 def _classes_near(hosted: ActorType) -> list[type]:
-    """Return the record classes that appear in the annotations of an actor's methods or in the actor's module."""
+    """Return the dataclasses, attrs classes and pydantic models that an actor's code is likely to use.
+
+    They are taken from the annotations of the actor's methods, and from the global names of the actor's module.
+    """
     found = [hint for method in hosted.methods.values() for hint in inspect.get_annotations(method.function).values()]
     found += getattr(sys.modules.get(hosted.cls.__module__), "__dict__", {}).values()
     return [*filter(is_record, found)]
@@ -348,7 +355,10 @@ def _needed_by(cls: type) -> list[str]:
 
 
 def _instance(hosted: ActorType, actor: AddressableReference) -> Any:
-    """Return an actor instance with a dummy context. It suffices to replay a workflow, which runs no step."""
+    """Return an actor instance with a dummy context, for replaying a workflow.
+
+    A dummy is enough because a replay only reads the saved results of steps, and runs none of them.
+    """
     instance = hosted.make()
     context = instance.context = ActorContext(actor, NodeId("check"), cast(Any, SimpleNamespace()), lambda: None)
     context.recorder = cast(Any, SimpleNamespace(host=SimpleNamespace(instance=instance)))

@@ -200,7 +200,9 @@ async def largest_actors(
     """Find the `limit` actors with the most saved bytes.
 
     Returns:
-        Those actors, the largest first, each with a counter of its sizes; and the count and bytes of all actors.
+        A list and a total. The list has those actors, the largest first. Each comes with a Counter of its "bytes",
+            "state_bytes", "rows", "row_bytes" and "scheduled_calls". The total is a Counter of the "actors" and
+            "bytes" of all actors that were read.
     """
     top: list[tuple[int, int, AddressableReference, Counter[str]]] = []  # a heap
     total = Counter[str]()

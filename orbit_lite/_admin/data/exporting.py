@@ -135,12 +135,12 @@ def exported_parts(
 
 
 def kept_answers(journal: Journal, store: Store) -> AsyncGenerator[lite.ScanSavedResponse, None]:
-    """Yield, in batches, the answers that the store keeps so that a repeated call need not run again.
+    """Yield, in batches, the saved answers of calls. The store saves them so that a retried call need not run again.
 
-    Each answer comes with a second saved text, which names the method that was called.
+    Each answer comes with a note that says which method was called; see `Snapshot.answers`.
 
-    The saved results of transactions follow. They have no actor, so each appears as the answer of a made-up actor of
-    the type `TRANSACTION`. The caller must close the generator.
+    After the answers come the saved results of transactions. A transaction belongs to no actor, so each result appears
+    as the answer of a made-up actor of the type `TRANSACTION`. The caller must close the generator.
     """
 
     def batches(opening: AbstractContextManager[Snapshot]) -> Generator[lite.ScanSavedResponse, None, None]:

@@ -93,8 +93,8 @@ class Fences:
     async def release(self, request: lite.HoldRequest) -> None:
         """Let the actors that `hold` has paused on this node be activated again.
 
-        The request has the epoch that the operator's edit has given each actor. Any activation with an older epoch is
-        ended first, because its state may be outdated.
+        An operator's edit gives each actor a new epoch (activation number), and the request lists these epochs. If an
+        actor is still in this node's memory with an older epoch, its state may be outdated. So it is deactivated first.
         """
         claimed = zip(request.actors, request.epochs, strict=False)
         await self._node.actors._supersede([(actor_from_text(actor), epoch) for actor, epoch in claimed if epoch])

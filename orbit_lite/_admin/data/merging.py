@@ -36,7 +36,11 @@ _BATCH: Final = 250
 
 
 class ScheduleMerge:
-    """Moves the runs of a renamed job's old schedule actor into the new actor. Its methods raise OrbitError."""
+    """Merges two actors of a renamed job, by moving the runs from the old actor to the new actor.
+
+    A job with a schedule has an actor that keeps this schedule and its runs. After the job is renamed in the code, such
+    an actor exists under both the old and the new name. The methods raise OrbitError.
+    """
 
     def __init__(self, editor: Editor, old: AddressableReference, new: AddressableReference) -> None:
         self._editor = editor
@@ -47,10 +51,10 @@ class ScheduleMerge:
         self.open_runs = 0
 
     async def is_possible(self) -> bool:
-        """Return whether the actor of a renamed job's old name can be merged into the actor of its new name.
+        """Return whether a renamed job's actor under the old name can be merged into its actor under the new name.
 
-        Three conditions must hold. Both actors have a schedule. Their states are equal. And the old actor has saved
-        nothing else but its schedule and its runs.
+        Three conditions must hold. Both actors have a schedule. Their states are equal. And the old actor has no saved
+        rows other than those of its schedule and its runs.
         """
         old, new = await self._load_both()
         self.open_runs = open_in(old.spaces[RUNS].header) if RUNS in old.spaces else 0
@@ -93,7 +97,7 @@ class ScheduleMerge:
 
 
 class _Side:
-    """Collects the changes that one commit of a merge makes to the old or to the new actor."""
+    """One of the two actors in a merge, the old or the new. It collects that actor's changes for one commit."""
 
     def __init__(self, editor: Editor, actor: AddressableReference, loaded: Life) -> None:
         self.actor = actor
@@ -145,10 +149,10 @@ def _set_aside(old: _Side, new: _Side, run: RunRow) -> None:
 
 
 async def _skip_times_while_open(new: _Side, run: RunRow) -> None:
-    """Keep the new actor's schedule from starting runs while an unfinished run from the old actor goes on.
+    """Keep the new actor's schedule from starting runs until `run`, which was moved from the old actor, has ended.
 
-    A schedule starts no run until its last run has ended. So this records the moved run as the schedule's last run. It
-    does nothing if the schedule's own last run is unfinished, too.
+    A schedule remembers the last run that it has started, and starts no other until that run has ended. So this records
+    `run` as the schedule's last run. It does nothing if the schedule is already waiting for an unfinished run.
     """
     schedule = await new.rows.schedule(run.method)
     if schedule:

@@ -76,7 +76,7 @@ class NewNames:
         return AddressableReference(self._new, actor.key) if actor.addressable_type == self._old else actor
 
     def row(self, space: str, key: bytes, data: bytes | None) -> bytes | None:
-        """Return the row of a run or step with the new name in it, or None if the row needs no change."""
+        """Return the saved row of a workflow run or step, with the old type name replaced. None if nothing changes."""
         if data is None:
             return None
         row = RunRow.read(data) if space == RUNS else StepRow.read(data)
@@ -84,7 +84,11 @@ class NewNames:
         return None if renamed == row else renamed.to_bytes()
 
     def call(self, call: LaterCall) -> LaterCall:
-        """Return a scheduled call with the new name in its target and in the workflow engine's arguments."""
+        """Return a copy of a scheduled call in which the actor type's old name is replaced by the new name.
+
+        The name may occur in the call's target. In the workflow engine's internal calls, it may also occur in the
+        arguments, which describe a parent run or a step.
+        """
         operation = operation_in(call.arguments) if call.method == WORKFLOW else ""
         arguments = call.arguments
         if operation == "child":

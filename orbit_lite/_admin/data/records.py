@@ -101,23 +101,28 @@ class RecordsAdministration:
         return [(actor_from_text(name), _recorded(call)) for name, call in calls[:limit]]
 
     async def _schedules(self, limit: int) -> list[tuple[AddressableReference, RecordedCall]]:
-        """Return up to `limit` schedule flags, each with its actor.
+        """Return up to `limit` scheduled calls that stand for workflow schedules, each with its actor.
 
-        A schedule flag is a scheduled call that never falls due. It only serves to find a workflow's schedule. The
-        method `recorded` lists these flags after all ordinary calls, so its limit may cut them off.
+        Such a call, a *schedule flag*, never falls due. It only serves to find the schedule. The method `recorded`
+        returns these calls too, but only after all ordinary calls, so they may not fit within that method's limit.
         """
         calls = await self._store.read(lambda state: state.calls_at(SCHEDULE_DUE, limit))
         return [(actor_from_text(name), _recorded(call)) for name, call in calls if call.method == WORKFLOW]
 
     async def _count_paused(self, limit: int) -> int:
-        """Count the paused workflow runs among the first `limit` scheduled calls that are no longer retried."""
+        """Count the paused workflow runs.
+
+        Each paused run is represented by a parked call, which is a scheduled call that is no longer attempted. Only the
+        first `limit` parked calls are examined.
+        """
         return sum(is_paused_run(call) for _, call in await self._store.read(lambda state: state.parked(limit)))
 
     async def _count_failed(self, limit: int) -> int:
         """Return how many workflow runs have failed, up to `limit`.
 
-        This counts failure flags: each failed run has a scheduled call that never falls due, and only serves to find
-        the run. Release 0.2.0 does not delete the flag when its run expires, so flags of expired runs are skipped.
+        Each failed run has a *failure flag*: a scheduled call that never falls due, and only serves to find the run.
+        This counts those flags. It skips the flags of runs that have expired, because release 0.2.0 left such flags
+        behind.
         """
         calls = await self._store.read(lambda state: state.calls_at(FAILED_RUN_DUE, limit))
         flags = (json.loads(call.arguments) for _, call in calls if call.method == WORKFLOW)
@@ -149,7 +154,11 @@ class RecordsAdministration:
                 await distrust_flags(self._journal)
 
     async def retry(self, actor: AddressableReference, name: str, *, only_parked: bool = False) -> None:
-        """Try a scheduled call now, and retry it on failure as if it were new. Raises OrbitError."""
+        """Make a scheduled call due now. If it fails, it is retried like a new call. Raises OrbitError.
+
+        Args:
+            only_parked: do nothing unless the call is parked, which means that it is no longer being retried.
+        """
         for call in await self._chosen(actor, name):
             if only_parked and call.at_ms:
                 continue

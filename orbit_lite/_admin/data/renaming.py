@@ -78,7 +78,10 @@ class _Moving:
 
 
 class Rename:
-    """One rename of an actor type. Call `survey`, and then `run`. Raises ParseError if the new name is invalid."""
+    """Renames an actor type in all saved data. Call `survey` to check that this is possible, and then `run`.
+
+    The constructor raises ParseError if the new name is invalid.
+    """
 
     def __init__(self, node: Node, editor: Editor, old: str, new: str) -> None:
         if old == new or not 0 < len(new) <= LONGEST_NAME or ":" in new:

@@ -265,7 +265,7 @@ class Runs(lite.RunsBase):
         return lite.ChangeRunResponse()
 
     def _queue_samples(self) -> Iterator[Sample]:
-        """Yield the metrics of the queues from the last listing, and start a new listing in the background."""
+        """Yield the metrics of the queues of runs, from the cached result of `queues`. Refresh it in the background."""
 
         async def renew() -> None:
             with suppress(OrbitError):
@@ -323,9 +323,10 @@ class Runs(lite.RunsBase):
 
 
 def _log_request(what: str) -> None:
-    """Log an operator's request. Call this before the request is sent, since it may take effect without an answer.
+    """Log an operator's request. Call this before sending it, because it may take effect even if no answer comes.
 
-    The message is an f-string, because the log suppresses repeats of one format string.
+    The log suppresses repeated messages that have the same format string. So the message is built as an f-string, which
+    keeps different requests from counting as repeats.
     """
     call = current_call()
     operator = "" if call is None else f"at {call.peer}" if call.identity is None else call.identity.name
@@ -401,7 +402,10 @@ def _attempt_began(run: RunRow, step: StepRow, failures: Sequence[Failure]) -> i
 
 
 def _address(message: Any, field: str) -> str | None:
-    """Return the actor in a field as text that `actor_from_text` reads."""
+    """Return the actor reference in a protobuf message's field as text, or None if the field is not set.
+
+    `actor_from_text` can parse that text.
+    """
     actor = optional(fields(message), field, AddressableReferenceConverter.from_proto)
     return None if actor is None else actor_to_text(actor)
 

@@ -187,7 +187,10 @@ def examine(patients: Sequence[Patient]) -> list[Finding]:
 
 
 def _worst(cluster: _Cluster, check: str) -> str:
-    """Return the worst measurement of a check that has passed, such as " (lag up to 1.2 ms)"; "" if there is none."""
+    """Return a suffix for the message of a check that has passed, such as " (lag up to 1.2 ms)".
+
+    It gives the worst value that the check has measured in the cluster. It is "" if there is no measurement.
+    """
     nodes = [found for _, found in cluster.examined]
     contacts = [contact for found in nodes for contact in found.contacts if contact.round_trip]
     name, values = {
@@ -319,7 +322,7 @@ def _folder(patient: Patient) -> str:
 
 
 def _plain(name: str) -> str:
-    """Return a node's id in the form that commands accept: without parentheses and the default namespace."""
+    """Return a node's id in the form that commands accept: without parentheses, and without the prefix "default:"."""
     return name.strip("()").removeprefix("default:")
 
 

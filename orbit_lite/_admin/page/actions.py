@@ -73,7 +73,7 @@ async def perform(node: Node, records: RecordsAdministration, operator: str, req
 
 
 def as_operator(operator: Identity, path: str) -> AbstractContextManager[object]:
-    """Return a scope in which code sees the operator as the caller of a gRPC method."""
+    """Return a context manager in which code runs as if the operator had called the gRPC method `path`."""
     return call_scope(CallContext(path, Peer("127.0.0.1"), NOTHING, identity=operator))
 
 

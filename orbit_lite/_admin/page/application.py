@@ -48,7 +48,12 @@ _SCRIPTS = (
 
 
 class Health(Protocol):
-    """A node's health: the problems that keep it from being ready, and whether it is live, so needs no restart."""
+    """A node's readiness and liveness.
+
+    Attributes:
+        problems: why the node is not ready; empty if it is ready.
+        is_live: False if the node needs a restart.
+    """
 
     @property
     def problems(self) -> Sequence[str]: ...

@@ -90,7 +90,10 @@ class RunPages:
         return document
 
     async def _with_steps(self, actor: AddressableReference, run_id: str, end: bytes) -> lite.GetRunResponse:
-        """Return a run with its last steps before the cursor `end`, up to the limits on their number and text size."""
+        """Return a workflow run with one page of its steps: the latest steps that come before the cursor `end`.
+
+        Steps are added to the page until it has `_MAX_STEPS` steps, or `_MAX_STEP_TEXT` characters of text.
+        """
         answer = await self._runs.get(actor, run_id, 0, end)
         characters = sum(map(_characters, answer.steps))
         while answer.earlier and len(answer.steps) < _MAX_STEPS and characters < _MAX_STEP_TEXT:

@@ -37,8 +37,8 @@ class Containment:
     the other shards' stalls.
 
     Attributes:
-        voters: returns the addresses of the nodes to tell which actors' methods are still running during a stall. Those
-            nodes can keep these actors from being started on another node.
+        voters: returns the addresses of the members to notify of a stall: with Raft, the other voters. They are told
+            which actors are still running a method here, so that they can keep those actors from starting elsewhere.
         make_pool: returns a new connection pool, with which the watchdog sends reports while the loop is blocked.
     """
 
@@ -101,12 +101,14 @@ class Containment:
             self._give_up()
 
     async def judge(self, incarnation: str, record_id: str) -> bool | None:
-        """Return whether an attempt of a call has crashed an incarnation of this node, or cost it its lease.
+        """Return whether an attempt at an actor call has crashed this node's process, or made the node lose its lease.
 
-        This asks `Probation.verdict` on all shards, and returns None if no shard knows the incarnation.
+        This asks `Probation.verdict` on all shards. It returns None if no shard knows `incarnation`.
 
         Args:
-            record_id: the id of the attempt record, which a suspect call saves before it runs.
+            incarnation: identifies the start of the node's process in which the attempt ran.
+            record_id: identifies the attempt. A call that is suspected of crashing nodes saves a record with this id
+                before it runs.
 
         Raises:
             OrbitError: a shard does not answer.

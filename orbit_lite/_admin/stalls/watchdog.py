@@ -153,7 +153,10 @@ class Watchdog:
             self.on_limit()
 
     def _sleep(self) -> float | None:
-        """Sleep until the next check. Return for how many seconds the event loop could have run meanwhile.
+        """Sleep until the next check. Return how many of the elapsed seconds may count as a stall of the event loop.
+
+        That can be less than the time slept. If this thread oversleeps, the whole process may have been suspended, or
+        busy with a full garbage collection. Such time is not the fault of the code on the loop.
 
         Return None if the watchdog must stop.
         """
@@ -244,5 +247,8 @@ def _is_same(before: Culprit, line: int, now: Culprit) -> bool:
 
 
 def _collections() -> int:
-    """Return the number of full garbage collections so far. They take long, through no fault of the running code."""
+    """Return the number of full garbage collections so far, or 0 outside CPython.
+
+    A full collection can block the event loop for long. The watchdog must not blame the running code for that.
+    """
     return int(gc.get_stats()[-1]["collections"]) if sys.implementation.name == "cpython" else 0

@@ -62,7 +62,7 @@ class Source(Protocol):
         ...
 
     async def look(self, after: int = 0) -> tuple[int, str]:
-        """Wait for a state of the cluster whose sequence number exceeds `after`. Return the number and the JSON."""
+        """Return a JSON snapshot of the cluster as (sequence number, JSON). Wait for a number greater than `after`."""
         ...
 
 

@@ -235,7 +235,10 @@ class Administration:
         return report
 
     async def announce(self, announcement: Announcement) -> Announcement:
-        """Admit a node and return our own announcement."""
+        """Register another node that introduces itself, and return this node's own identity in reply.
+
+        Raises ClusterError if the other node belongs to another cluster.
+        """
         node = self._node
         check_name(announcement.node.id)
         if announcement.cluster_id != node.config.cluster_id:

@@ -224,14 +224,14 @@ async def send_stall(channel: Any, stall: Stall) -> None:
 
 
 async def judge_attempt(channel: Any, incarnation: str, record_id: str, *, timeout: float) -> bool | None:
-    """Ask a node whether an attempt at a call has crashed the node's process, or made the node lose its lease.
+    """Ask a node whether an attempt at an actor call has crashed the node's process, or made the node lose its lease.
 
     Return None if the node does not know `incarnation`. Raises OrbitError.
 
     Args:
         incarnation: identifies the start of the node's process in which the attempt ran.
-        record_id: identifies the attempt. When a call is tried again after an attempt was lost, the new attempt saves a
-            record with this id before it runs.
+        record_id: identifies the attempt. A call that is suspected of crashing nodes, because an earlier attempt at it
+            was lost, saves a record with this id before it runs.
     """
     request = lite.JudgeAttemptRequest(incarnation, record_id)
     answer = await lite.DiagnosisStub(channel).judge_attempt(request, timeout=timeout)

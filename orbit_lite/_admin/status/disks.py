@@ -54,7 +54,10 @@ def measure_disks(folders: Iterable[Path]) -> list[Disk]:
 
 
 class DiskWatch:
-    """Provides the metrics of the disks that these folders are on. A thread measures them, because a disk may hang."""
+    """Provides metrics for the disks that contain `folders`.
+
+    The disks are measured in a thread, so that a disk that hangs cannot block the event loop.
+    """
 
     def __init__(self, folders: Sequence[Path]) -> None:
         self._folders = folders

@@ -40,7 +40,11 @@ class NodeHealth:
         self.refresh()
 
     def start(self, services: Iterable[str]) -> None:
-        """Report the node's readiness under these service names, too, and start notifying watchers of every change."""
+        """Begin to keep the gRPC health statuses up to date, in the background, so that watchers see every change.
+
+        Args:
+            services: further service names under which to report the node's readiness, besides "" and `READINESS`.
+        """
         self._services = ("", READINESS, *services)
         self._told = None
         self.refresh()
@@ -51,7 +55,10 @@ class NodeHealth:
         return judge(self._facts())
 
     def refresh(self) -> None:
-        """Update the statuses if the node's health has changed. Otherwise keep any status that the program set."""
+        """Update the gRPC health statuses if the node's readiness or liveness has changed since the last call.
+
+        Without such a change, nothing is written. So a status that the user's program has set stays until then.
+        """
         facts = self._facts()
         verdict = judge(facts)
         if verdict == self._told:

@@ -43,11 +43,14 @@ def purpose_of(call: LaterCall) -> str:
 def next_time_of(scheduled: RecordedCall) -> int | None:
     """Return the time that operators see for a scheduled call, in Unix milliseconds.
 
-    That is usually the time of the call's next attempt, or None if the call is parked, so no longer retried.
+    That is usually the time of the call's next attempt. It is None if the call is parked (no longer retried).
 
-    Some internal calls never fall due, and only serve to find a schedule or a workflow run. For a schedule's call,
-    return the time of its next run. For a failed run's call, return when the run expires. For the call of a queued or
-    running run, return 0.
+    Some internal calls never fall due, and only stand for a schedule or a workflow run, so that listings can find it.
+    The result then depends on what the call stands for:
+
+    - A schedule: the time at which the schedule starts its next run.
+    - A failed run: the time at which the run expires.
+    - A queued or running run: 0.
     """
     call = scheduled.call
     if scheduled.at is None or call.method != WORKFLOW:
@@ -60,7 +63,10 @@ def next_time_of(scheduled: RecordedCall) -> int | None:
 
 
 def is_schedule(call: LaterCall) -> bool:
-    """Return whether a scheduled call is a schedule flag: the dormant call that stands for a workflow's schedule."""
+    """Return whether a scheduled call is a *schedule flag*, which stands for a workflow's schedule.
+
+    Such a call never falls due. It only serves to find the schedule.
+    """
     return call.method == WORKFLOW and call.due == SCHEDULE_DUE
 
 
@@ -69,8 +75,9 @@ def _is_waiting_flag(call: LaterCall) -> bool:
 
 
 def is_waiting_work(scheduled: RecordedCall) -> bool:
-    """Return whether to show a scheduled call to operators as waiting work.
+    """Return whether to show a scheduled call to operators as work that is waiting to be done.
 
-    Every call counts, except the call that deletes an expired workflow run. That call counts only once it has failed.
+    All calls are shown, except the internal call that deletes a workflow run when the run expires. That call is shown
+    only if an attempt at it has failed.
     """
     return purpose_of(scheduled.call) != _PURPOSES["expire"] or scheduled.at is None or scheduled.attempts > 0

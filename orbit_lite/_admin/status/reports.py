@@ -204,7 +204,10 @@ class ActorReportConverter(Converter[ActorReport, lite.GetActorResponse]):
 
 
 def _resolution_in(view: Fields) -> Resolution | None:
-    """Read the operator's decision, if any, from a TransactionView message. The id comes from the view itself."""
+    """Read an operator's decision to commit or abort from a TransactionView message, or return None if it has none.
+
+    The field `resolution` does not repeat the transaction's id, so the id is taken from the enclosing message.
+    """
     id = text(view, "id")
     return optional(view, "resolution", lambda said: Resolution(id, said.commit, said.operator, said.reason, said.at))
 

@@ -116,7 +116,10 @@ class NodeAdministration(Protocol):
         ...
 
     async def announce(self, announcement: Announcement) -> Announcement:
-        """Record another node, and return our announcement. Raises ClusterError for another cluster's node."""
+        """Register another node that introduces itself, and return this node's own identity in reply.
+
+        Raises ClusterError if the other node belongs to another cluster.
+        """
         ...
 
     def identity(self) -> Announcement:

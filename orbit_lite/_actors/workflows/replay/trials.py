@@ -30,7 +30,10 @@ Plan = list[int]
 
 
 async def catch_up(replay: Replay) -> None:
-    """Give a replay's code all saved outcomes that it asks for, and let other tasks run now and then."""
+    """Replay a workflow's code for as long as its saved history has the results that the code asks for.
+
+    This yields to the event loop now and then, so that a long replay does not block other tasks.
+    """
     count = 0
     while replay.advance():
         count += 1
@@ -104,10 +107,11 @@ class Trial:
         self._chosen: dict[object, int] = {}
 
     def choose(self, key: object, options: Sequence[_Option]) -> _Option:
-        """Pick one of the possible values for a made-up result.
+        """Pick one of the possible values for a step's result that this trial makes up.
 
-        The trial's plan lists which option to take at each of the first choices. Once that list is used up, the first
-        option is taken. A later call with the same `key` returns the same option.
+        The trial's plan is a list of indexes into `options`: one for its first choice, one for its second, and so on.
+        Choices beyond the end of the plan take `options[0]`. A repeated call with the same `key` is not a new choice,
+        and returns the same option as before.
         """
         if key not in self._chosen:
             path = list(self._chosen.values())
@@ -192,11 +196,12 @@ class Trial:
     def _find_past_round(self, visit_count: int) -> Mismatch | None:
         """Return a mismatch if new code has added a step to a loop, and the step would run for past iterations too.
 
-        The replay records a *visit* each time a task passes a place in the code. A loop is recognized when a task
-        visits the same place again. The added step is inside the loop if it comes between those two visits.
+        The replay records a *visit* each time a task passes a place in the code. Two visits of a task to the same place
+        show a loop. An added step is inside that loop if it comes between the two visits.
 
         Args:
-            visit_count: how many visits to examine: those that came before the code last asked for a saved step.
+            visit_count: how many visits to examine, from the first on. These are the visits up to the moment when the
+                code last asked for a saved step.
         """
         visits = self.replay.maker.visits[:visit_count]
         # One line that runs both saved and added steps works through a list of them, so only their names can repeat.

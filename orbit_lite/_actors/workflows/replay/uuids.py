@@ -47,7 +47,7 @@ class Uuids:
                 self._first_saved[name] = min(row.after, self._first_saved.get(name, row.after))
 
     def make(self, branch: str) -> UUID:
-        """Return the next uuid of a branch."""
+        """Return the next uuid for the workflow's task with the name `branch`."""
         positions = self._positions.setdefault(branch, [])
         positions.append(self._timeline.position)
         count = len(positions)
@@ -58,10 +58,10 @@ class Uuids:
         return UUID(bytes=sha256(seed.encode()).digest()[:16], version=4)
 
     def are_as_saved(self) -> bool:
-        """Return whether the replayed code has made as many uuids as the run's saved steps have recorded.
+        """Return whether this replay has made as many uuids as the code made when the run's steps were saved.
 
-        For each task, the steps record a count, and the position in the run at which the task had reached that count.
-        In this replay, the task must have made exactly that many uuids up to that position.
+        For each task of the workflow, the saved steps record how many uuids the task had made by a certain position in
+        the run's history. In this replay, each task must have made exactly as many by the same position.
         """
         return all(
             bisect_right(self._positions.get(branch, ()), position) == count
@@ -71,8 +71,10 @@ class Uuids:
     def are_left_behind(self, row: StepRow, new_branch: str) -> bool:
         """Return whether moving a saved step to another task of the workflow would change uuids that were already used.
 
-        A uuid depends on the name of the task that makes it. So this is true if the step's old task, or an ancestor of
-        that task, gets another name, and uuids had been made under the old name before the step.
+        Changed code may ask for a saved step from another task than the old code did. A uuid is derived from the name
+        of the task that makes it, so a task with another name makes other uuids. This compares the old task with the
+        new task, and likewise their ancestors. It returns True if a name differs, and the task with the old name had
+        made uuids before the step.
 
         Args:
             row: the saved step.

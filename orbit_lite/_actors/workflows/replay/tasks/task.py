@@ -36,14 +36,16 @@ class Deferred(NamedTuple):
 
 
 class Task(asyncio.Task[Any]):
-    """An asyncio task of a workflow's code, which postpones a late cancellation while it cleans up.
+    """An asyncio task of a workflow's code. It can postpone a cancellation until it has left a block such as `finally`.
+
+    It does so only for a cancellation that comes late; see `defers`.
 
     Args:
         coro: the coroutine to run.
         number: the task's hash, so that a set of tasks has the same order in all replays.
         branch: the task's identity across replays.
-        timeline: the replay's time and position.
-        deferring: the loop's set of tasks whose deferred cancellation may be due. The task adds itself.
+        timeline: the replay's clock, and how far the replay has come.
+        deferring: the loop's set of tasks that have a postponed cancellation which may be due. The task adds itself.
         parent: the task that has started this task.
         options: passed to `asyncio.Task`.
     """
@@ -93,13 +95,20 @@ class Task(asyncio.Task[Any]):
         return self._number
 
     def add_done_callback(self, *args: Any, **named: Any) -> None:
-        """Add a callback, and note whether `asyncio.shield` is the caller, since shielding leaves no other trace."""
+        """Add a callback, and set `is_shielded` if `asyncio.shield` is the caller.
+
+        There is no other way to find out that a task was passed to `asyncio.shield`.
+        """
         if sys._getframe(1).f_code is asyncio.shield.__code__:
             self.is_shielded = True
         super().add_done_callback(*args, **named)
 
     def note_waking(self) -> None:
-        """Record that the task is about to run, and when it entered each cleanup block in which it is suspended."""
+        """Record the replay's time and position just before the task resumes.
+
+        Also record when the task has entered each cleanup block, such as `finally`, in which it is now suspended. A
+        block that is not recorded yet was entered the last time that the task ran. `defers` uses these records.
+        """
         timeline = self._timeline
         if not self.born:
             self.born = timeline.now
@@ -114,9 +123,10 @@ class Task(asyncio.Task[Any]):
     def defers(self, cause: Cause) -> bool:
         """Return whether the task must postpone a cancellation until it has left its current cleanup block.
 
-        The cancellation is triggered by `cause`, an outcome that has reached the code some time after it arrived. The
-        task may have entered a cleanup block, such as `finally`, during that delay. A timely cancellation would not
-        have interrupted that block, so the late one must not either.
+        Workflow code cancels a task in reaction to some outcome, such as a step's result. `cause` describes that
+        outcome, which may have reached the code with a delay. During the delay, the task may have entered a cleanup
+        block, such as `finally`. Without the delay, the cancellation would have come before the block, and would not
+        have interrupted it. So the delayed cancellation must not interrupt the block either.
         """
         for coroutine, block in cleanup_blocks(self.get_coro()):
             is_cleanup = block.is_cleanup if cause.by_structure else block.was_cleanup
@@ -126,10 +136,11 @@ class Task(asyncio.Task[Any]):
         return False
 
     def cancel(self, msg: Any = None) -> bool:
-        """Cancel the task, or postpone the cancellation until the task has left its current cleanup block.
+        """Cancel the task, or postpone the cancellation until the task has left a cleanup block, such as `finally`.
 
-        It is postponed if its cause has reached the code late, and the task has entered the block meanwhile; see
-        `defers`.
+        Workflow code cancels a task in reaction to some outcome, such as a step's result. That outcome may have reached
+        the code with a delay. The cancellation is postponed if the task has entered the cleanup block during that
+        delay; see `defers`.
         """
         cause = self._timeline.cause
         if cause is not None and not self.done():
@@ -147,10 +158,11 @@ class Task(asyncio.Task[Any]):
         self._deferring[self] = None
 
     def _take_back(self, deferred: Deferred, awaited: asyncio.Future[Any]) -> None:
-        """Undo and postpone this task's cancellation, if the future that the task awaited has postponed it.
+        """Postpone this task's cancellation too, if the task that it was awaiting has postponed that cancellation.
 
-        asyncio forwards a task's cancellation to the future that the task awaits. This method is called when that
-        future, `awaited`, is done.
+        asyncio forwards a task's cancellation to the future that the task awaits. That future, `awaited`, may be
+        another task or a `gather` of tasks. This method is called when `awaited` is done. If `awaited` has postponed
+        the cancellation instead of raising it, this task calls `uncancel`, and keeps `deferred` to deliver it later.
         """
         if self.cancelling() > deferred.level and _has_deferred(awaited):
             super().uncancel()
@@ -165,16 +177,18 @@ class Task(asyncio.Task[Any]):
 
     @property
     def is_cleaning_up(self) -> bool:
-        """Whether the task is handling a cancellation, or was started for the cleanup of a task that is."""
+        """Whether the task is handling a cancellation, or was started to help another task handle a cancellation."""
         if self.deferred or any(ancestor.is_helped_by(self) for ancestor in self.ancestors()):
             return True
         is_helping = self.is_helper and self.parent is not None and not self.parent.done()
         return is_helping or self.was_ended or self.cancelling() > self.survived
 
     def is_helped_by(self, descendant: Task) -> bool:
-        """Return whether `descendant` is a part of the cleanup for which this task has postponed its cancellation.
+        """Return whether the task `descendant` counts as a part of this task's cleanup, such as its `finally` block.
 
-        That is assumed if `descendant` was created after the cause of the cancellation arrived.
+        This can be true only while this task postpones a cancellation in order to finish its cleanup. Some outcome,
+        such as a step's result, has led to that cancellation. Any descendant that was created after this outcome
+        arrived is assumed to belong to the cleanup.
         """
         if not self.deferred or self.done():
             return False
@@ -189,7 +203,11 @@ class Task(asyncio.Task[Any]):
 
 
 def _has_deferred(future: asyncio.Future[Any]) -> bool:
-    """Return whether a task or a `gather` has deferred a cancellation, instead of raising it."""
+    """Return whether a task has postponed a cancellation instead of raising CancelledError.
+
+    For the result of `asyncio.gather`, return whether any gathered task has done so. Return False if the `gather`
+    itself has ended with a cancellation.
+    """
     if isinstance(future, Task):
         return bool(future.deferred) and not future.cancelled()
     is_raised = future.done() and (future.cancelled() or isinstance(future.exception(), asyncio.CancelledError))

@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 
 class Cause(NamedTuple):
-    """When an outcome, such as a step's result, arrived, and when the workflow's code got it, which may be later.
+    """The timing of an outcome, such as a step's result: when it arrived, and when the workflow's code received it.
 
-    If the code reacts to the outcome by cancelling a task, these values decide whether the cancellation waits until
-    that task has finished its cleanup.
+    The code may receive an outcome later than it arrived, and may react by cancelling a task. This timing then decides
+    whether the cancellation waits until that task has left a cleanup block, such as `finally`.
     """
 
     #: The time at which it came.
