@@ -64,7 +64,11 @@ class Kind:
     is_secret: bool = False
 
     def take(self, value: object) -> Any:
-        """Parse a setting's value, after trimming stray blanks around its texts. Raises ValueError."""
+        """Parse a setting's value. Raises ValueError if it is invalid.
+
+        Stray whitespace is first trimmed from both ends of a string. In a dict, this applies to the keys and the
+        values.
+        """
         return self.read(value if self.read is _read_path else _trimmed(value))  # a path trims itself
 
 
@@ -77,9 +81,11 @@ def _trimmed(value: object) -> object:
 
 
 class Config:
-    """The base of all configuration classes: validates each field that has a kind, then their combination.
+    """The base class of all configuration dataclasses. It validates a configuration when the object is created.
 
-    Raises ConfigurationError, which names the field, its value, and what it must be.
+    First each setting is checked by the parser (`Kind`) with which it was declared. Then the settings are checked
+    against each other. An invalid value raises ConfigurationError, which names the field, its value, and what it must
+    be.
     """
 
     __slots__ = ()
@@ -111,7 +117,10 @@ class Config:
         return type(self)(**values | sections)
 
     def _check_together(self) -> None:
-        """Raise ConfigurationError, beginning with `field=value`, if the fields contradict each other."""
+        """Raise ConfigurationError if the fields contradict each other. Subclasses override this method.
+
+        The error's message must begin with `field=value` for the offending field.
+        """
 
 
 class SecretUrl(str):
@@ -215,7 +224,9 @@ def seconds(
 ) -> Any:
     """Declare a setting that is a duration of `low` to `high` seconds.
 
-    `none` is the word for None, if that is allowed.
+    Args:
+        none: a word, such as "off", that users may write to set the value None.
+        places: further arguments for `setting`.
     """
     return setting(default, _within(DURATION, low, high, "from {:g} to {:g} seconds", none), **places)
 
@@ -352,7 +363,10 @@ def seconds_of(value: object, name: str) -> float:
 
 
 def limit_of(timeout: Duration | None) -> float | None:
-    """Return the seconds of an argument `timeout`, or None for None. Raises ConfigurationError."""
+    """Convert the `timeout` argument of a call to seconds. None stays None.
+
+    Raises ConfigurationError if the argument is not a valid duration.
+    """
     return None if timeout is None else seconds_of(timeout, "timeout")
 
 

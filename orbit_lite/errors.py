@@ -160,7 +160,7 @@ _DECLARED_IN = {
 
 
 def kind_of(orb_code: str) -> type[OrbitError] | None:
-    """Return the class of a peer's error with this code, or None if this release has none."""
+    """Return the error class for a code such as "ORB-1309" that a peer has sent, or None if the code is unknown."""
     if orb_code not in _KINDS_BY_CODE:
         for module, beginnings in _DECLARED_IN.items():
             if orb_code.startswith(beginnings):
@@ -442,7 +442,10 @@ class IndexNotReady(CommitRefused):
 
 
 class StateUnknown(ClusterError):
-    """It is unknown whether a change was committed. Retry the call with the same id to find out."""
+    """It is unknown whether a change was committed.
+
+    Retry the call with the same idempotency key or transaction id to find out. It then takes effect only once.
+    """
 
     code = Status.UNAVAILABLE
     orb_code = "ORB-1309"

@@ -157,7 +157,11 @@ def _show(member: Any) -> str:
 
 
 def _pydantic_schema(cls: Any, _source: object, _handler: object) -> Any:
-    """Tell pydantic to read a name or any number, also one without a name, and to write the number in JSON."""
+    """Return the pydantic schema of a generated enum.
+
+    The schema accepts a member's name, or any 32-bit number, even a number for which the enum has no member. In JSON,
+    it writes a member as its number.
+    """
     schemas = importlib.import_module("pydantic_core.core_schema")  # only pydantic calls this
     number = schemas.int_schema(ge=-(2**31), le=2**31 - 1)
     name = schemas.literal_schema(list(cls._by_json_name))
@@ -180,7 +184,8 @@ def deprecated(name: str) -> None:
 class ServiceBase(ABC):  # noqa: B024  # as betterproto's, so that users' services can have abstract methods
     """The base class of generated services.
 
-    Unlike betterproto's class, it does not import grpclib's server, and it closes the generator of a streaming method.
+    It differs from betterproto's class in two ways. It does not import grpclib's server. And when a call with a stream
+    of replies ends, it closes the async generator that has produced the replies.
     """
 
     async def _call_rpc_handler_server_stream(self, handler: Callable[[Any], Any], stream: Any, request: Any) -> None:

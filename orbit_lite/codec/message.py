@@ -164,7 +164,11 @@ class Message(betterproto.Message):
         self._orbit_check()
 
     def _orbit_own_post_init(self) -> None:
-        """Run a subclass's own `__post_init__`, without storing the fields again. The constructor calls this."""
+        """Run the `__post_init__` that a subclass defines. In this base class, do nothing.
+
+        A subclass's `__post_init__` is wrapped in a function that first stores all fields. The constructor has stored
+        the fields already, so it calls this method, which is the original without the wrapper.
+        """
 
     def _orbit_check(self) -> None:
         """A hook that validates the values that a library such as pydantic has set without calling `__init__`.
@@ -377,7 +381,11 @@ def plain_times(value: T) -> T:
 
 
 def _nanoseconds_in(value: Any) -> object:
-    """Return the digits below the microsecond of a time, or of the times in a list or map; 0 if there is no time."""
+    """Return the nanoseconds that a field's datetime or timedelta has beyond its whole microseconds.
+
+    For a list or a map of such values, return a list or a dict of those numbers. Return 0 for None, and for an empty
+    list or map.
+    """
     if value is None or isinstance(value, (datetime, timedelta)):
         return extra_nanoseconds(value)
     if isinstance(value, Mapping):
@@ -412,7 +420,11 @@ def _after_storing(post_init: Callable[[Any], None]) -> Callable[[Any], None]:
 
 
 def _attribute(field: FieldPlan, plan: MessagePlan) -> object:
-    """Return the class attribute that Python finds when a program reads the field while it is unset."""
+    """Return the value or descriptor to put on a message class under a field's name.
+
+    An unset field is missing from the instance's `__dict__`. So a read of that field falls back to this class
+    attribute, which supplies the default.
+    """
     if field.oneof is not None:
         return None if plan.nullable else _Member(field.name, field.oneof)
     if field.label is Label.REPEATED:
@@ -433,7 +445,10 @@ def _attribute(field: FieldPlan, plan: MessagePlan) -> object:
 
 
 def _unset_message(cls: type[betterproto.Message]) -> object:
-    """Return an empty message that counts as absent. This skips the constructor, which warns of deprecated classes."""
+    """Return an empty message to serve as the value of an unset sub-message field. It is flagged as not present.
+
+    The message is created without its constructor, because the constructor of a deprecated class would issue a warning.
+    """
     message, state = plan_of(cls).new()
     state["_serialized_on_wire"] = False
     return message

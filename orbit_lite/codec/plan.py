@@ -131,6 +131,9 @@ class FieldPlan:
 class MessagePlan:
     """Everything that the codec needs to know about one message class.
 
+    Most message classes have a `__setattr__` hook, which runs on each assignment to a field. Some attributes below say
+    whether the class can do without that hook.
+
     Attributes:
         fields: the plans of its fields, sorted by number.
         oneofs: the names of its oneofs.
@@ -138,13 +141,13 @@ class MessagePlan:
         lean: whether the class derives from codec.Message, whose `__dict__` omits unset fields.
         unset: the values that `field_states` returns for unset fields.
         flat: whether it is a generated class whose fields are all non-repeated scalars. No field may be in a oneof, be
-            required, have a custom default or be a closed enum. A flat class has no `__setattr__` hook. The library's
-            own message classes never count as flat: existing programs may rely on that hook to clear a field, and an
-            upgrade of the library must not break them.
-        nullable: whether the class derives from NullableMessage, in which an unset field with explicit presence reads
-            as None.
-        hookless: whether the class has no `__setattr__` hook, so that its fields are as fast as a plain object's. This
-            is true for flat classes, and for generated nullable classes without a oneof.
+            required, have a custom default or be a closed enum. A flat class has no hook. The library's own message
+            classes never count as flat, and so keep their hook. Existing programs may rely on it to clear a field, and
+            an upgrade of the library must not break them.
+        nullable: whether the class derives from NullableMessage. In such a class, a field that distinguishes "unset"
+            from its default (explicit presence) reads as None while it is unset.
+        hookless: whether the class has no hook, so that its fields are as fast as a plain object's. This is true for
+            flat classes, and for generated nullable classes without a oneof.
     """
 
     cls: type[betterproto.Message]
@@ -158,9 +161,10 @@ class MessagePlan:
     hookless: bool = False
 
     def new(self) -> tuple[Any, dict[str, Any]]:
-        """Return a new empty message and its `__dict__`, 20 times as fast as betterproto's constructor.
+        """Return a new empty message and its `__dict__`. This is 20 times as fast as betterproto's constructor.
 
-        Inside another message, the new message counts as present, as if it had been received.
+        If the new message is assigned to a field of another message, that field counts as set, although it is empty. A
+        message that was decoded from bytes behaves in the same way.
         """
         message = object.__new__(self.cls)
         state = raw_state(message)
@@ -234,11 +238,11 @@ def has_content(message: betterproto.Message) -> bool:
 
 
 def converted(value: Any, cls: type[betterproto.Message]) -> Any:
-    """Return a sub-message in the layout that the codec's generated functions for the class `cls` expect.
+    """Return a sub-message in a form that the encoder of the class `cls` can read.
 
-    The value is usually returned unchanged, even if it is an instance of a subclass. The exceptions are protobuf's
-    well-known types, such as Struct. Each has several interchangeable Python classes, which store their fields in
-    different ways. For those, the result may be a shallow copy of the class `cls`.
+    That is usually the value itself, even if it is an instance of a subclass. The exceptions are protobuf's well-known
+    types, such as Struct. Each has several interchangeable Python classes, which store their fields in different ways.
+    For such a value, the result may be a new instance of `cls` that shares the value's field values.
 
     Raises TypeError unless the value is an instance of `cls`.
     """
@@ -316,8 +320,9 @@ def _is_flat(field: FieldPlan) -> bool:
 def _install_read_defaults(metadata: betterproto.ProtoClassMetadata, planned: tuple[FieldPlan, ...]) -> None:
     """Make betterproto return READ_TIMESTAMP or READ_DURATION when a program reads an unset Timestamp or Duration.
 
-    betterproto stores the default that a read returns. By these two sentinel objects, the encoder can still tell that
-    the field is unset.
+    When an unset field is read, betterproto stores the field's default in the message. The field would then look as if
+    the program had set it to zero. The two defaults are sentinel objects that the encoder recognizes, so it still
+    treats the field as unset.
     """
     for field in planned:
         if field.label is Label.IMPLICIT and field.kind == "timestamp":

@@ -18,9 +18,10 @@ T = TypeVar("T", bound=betterproto.Message)
 
 
 class ServiceStub(betterproto.ServiceStub):
-    """The base class of generated stubs, which behaves like betterproto's.
+    """The base class of generated stubs. It behaves like betterproto's class, but has two fast paths.
 
-    If the channel has the method `unary_unary`, or a call has `send_all`, the stub uses these faster methods.
+    If the channel has a method `unary_unary`, the stub makes unary calls through that method. If the object of a
+    streaming call has a method `send_all`, the stub passes the whole stream of requests to that method.
     """
 
     def __init__(

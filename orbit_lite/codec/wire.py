@@ -236,7 +236,14 @@ def skip(buffer: bytes, pos: int, end: int, tag: int, depth: int) -> int:
 
 
 def read_group(buffer: bytes, pos: int, end: int, opening: int, depth: int) -> tuple[int, int]:
-    """Return the positions before and after the tag that closes the group whose fields start at `pos`."""
+    """Find the end of a proto2 group. Return the positions before and after the tag that closes it.
+
+    Args:
+        pos: the position of the group's first field.
+        end: the position at which the enclosing message ends.
+        opening: the tag that has opened the group.
+        depth: how many more levels of nesting are allowed.
+    """
     return notes_of(buffer).groups.pop(pos, None) or _skip_group(buffer, pos, end, opening, depth - 1)
 
 

@@ -65,12 +65,13 @@ class Field(NamedTuple):
 
 
 class Custom(NamedTuple):
-    """A rule that converts one field of a dataclass by hand, to and from any number of the message's fields.
+    """A rule with hand-written functions that convert one field of a dataclass to and from several fields of a message.
 
     Attributes:
-        names: the names of the message's fields.
-        write: returns the values of those fields, in the same order. It is not called for None.
-        read: returns the value for the dataclass from the message's raw state.
+        names: the names of the message's fields. There may be any number of them.
+        write: takes the dataclass field's value, and returns a value for each of `names`, in the same order. It is not
+            called if the dataclass field is None.
+        read: takes the values of the message's fields by name, and returns the value for the dataclass field.
     """
 
     names: Sequence[str]
@@ -293,7 +294,10 @@ def write_items(name: str, write: _Writer, items: Collection[object]) -> list[An
 
 
 def _map_reader(place: str, hint: Any, partner: FieldPlan, rule: Field) -> _Reader:
-    """Return the reader of a map of texts or of counts."""
+    """Return a function that reads a protobuf map field whose values are strings or unsigned integers.
+
+    Raises TypeError if the dataclass field's type `hint` does not match the map's key and value types.
+    """
     key, item = _SCALARS[partner.key or ""][0], _SCALARS[partner.kind][0]
     if get_args(hint) != (key, item):
         raise TypeError(f"nothing converts {place} to a map from {key.__name__} to {item.__name__}")

@@ -71,7 +71,10 @@ def page_to_proto(page: Page) -> lite.StorePage:
 
 
 def page_from_proto(proto: lite.StorePage) -> Page:
-    """Convert a StorePage to a page of rows if it has a version, or else of actors. Raises ParseError."""
+    """Convert a StorePage message to a `RowPage` if its field `version` is set, and otherwise to an `ActorPage`.
+
+    Raises ParseError if an actor's name or index keys are invalid.
+    """
     if proto.version is not None:
         return RowPage(proto.version, proto.count, [(item.key, item.value) for item in proto.items], proto.has_more)
     actors = [

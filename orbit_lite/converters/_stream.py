@@ -101,10 +101,13 @@ def _field(tag: int, value: bytes) -> bytes:
 
 
 def read_request(data: bytes) -> tuple[int, InvocationRequest, NodeId | None, Target | None] | None:
-    """Decode a MessageProto that holds an ordinary invocation, which no node has forwarded.
+    """Decode a MessageProto that holds an actor call which no node has forwarded.
+
+    This is a fast path for the usual byte layout.
 
     Returns:
-        The message's id, the request, the source and the target. None for any other bytes, which need the converters.
+        The message's id, the request, the source and the target. None for any other bytes, which the caller must decode
+            with `MessageConverter`.
     """
     if not FAST:
         return None

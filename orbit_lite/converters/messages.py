@@ -39,8 +39,9 @@ __all__ = [
 class InvocationReasonConverter:
     """Converts between InvocationReason and the protobuf type InvocationReasonProto.
 
-    An unknown number is read as INVOCATION, as Orbit-RS does. All other enums refuse unknown numbers. Here they do no
-    harm: even if a re-routed message is mistaken for a new call, its field `attempts` still counts its hops.
+    An unknown number is read as INVOCATION (a new call), as Orbit-RS does. The converters of all other enums refuse
+    unknown numbers. Accepting them is harmless here. At worst, a re-routed message is mistaken for a new call, and even
+    then its field `attempts` still counts its hops.
     """
 
     @staticmethod
@@ -100,7 +101,7 @@ _TARGETS: dict[str, Callable[..., Target]] = {"unicast_target": _unicast, "route
 class InvocationRequestConverter:
     """Converts between InvocationRequest and the protobuf type InvocationRequestProto.
 
-    The arguments stay text until the actor is called.
+    The call's arguments are copied as JSON text. They are parsed only later, when the actor is called.
     """
 
     @staticmethod

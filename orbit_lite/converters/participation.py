@@ -62,7 +62,10 @@ class TransactionContextConverter(Converter[TransactionContext, lite.Transaction
 
 
 class TransactedCallConverter:
-    """Converts a call in a transaction, with its count of forwards, to and from a TransactedCall."""
+    """Converts an actor call within a transaction to and from the message TransactedCall.
+
+    The message also says how often nodes have forwarded the call (`forwards`).
+    """
 
     @staticmethod
     def to_proto(value: InvocationRequest, forwards: int = 0) -> lite.TransactedCall:
@@ -106,27 +109,33 @@ class ClientRequests:
         self._in_call, self._in_commit = in_call + self._long(client), in_commit + self._long(client)
 
     def call(self, call: bytes, number: int) -> bytes:
-        """Return an encoded TransactedCall for a transaction's attempt that has already begun.
+        """Return an encoded TransactedCall: an actor call within a transaction that has already begun.
 
         Args:
             call: the encoded InvokeRequest, from `write_call`.
-            number: identifies the attempt among the attempts of this client.
+            number: the number that this client has given to the current attempt at running the transaction.
         """
         return b"\x12%b%b\x20%b%b" % (varint(len(call)), call, varint(number), self._in_call)
 
     def first_call(self, call: bytes, number: int, id: str, since: int) -> bytes:
-        """Return an encoded TransactedCall that begins an attempt of a transaction, and makes its first call.
+        """Return an encoded TransactedCall that begins an attempt at running a transaction, and makes its first call.
 
         Args:
             call: the encoded InvokeRequest, from `write_call`.
-            number: identifies the attempt among the attempts of this client.
+            number: the number that this client has given to the attempt.
             id: the transaction's id.
+            since: when the transaction's first attempt began, in milliseconds since 1970.
         """
         beginning = _field(b"\x2a", id), self._in_call, self._since, self._long(since)
         return b"\x12%b%b\x20%b%b%b%b%b" % (varint(len(call)), call, varint(number), *beginning)
 
     def commit(self, number: int, result: str) -> bytes:
-        """Return the encoded CommitRequest for the attempt `number`, with the JSON result of its function."""
+        """Return the encoded CommitRequest that asks the node to commit a transaction.
+
+        Args:
+            number: the number that this client has given to the current attempt at running the transaction.
+            result: the return value of the transaction's function, as JSON.
+        """
         return b"\x10%b%b%b" % (varint(number), _field(b"\x1a", result), self._in_commit)
 
 

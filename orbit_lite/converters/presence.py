@@ -108,7 +108,7 @@ def is_present(message: betterproto.Message, name: str) -> bool:
 
 
 def _is_absent(value: object) -> bool:
-    """Return whether a sub-message outside a oneof is unset."""
+    """Return whether the stored value of a sub-message field means "unset". The field must not be in a oneof."""
     if value is _PLACEHOLDER or value is None:
         return True
     # `a.b.c = 1` does not mark `a` as present, so its content counts too.

@@ -64,7 +64,10 @@ class PreVoteResponseConverter(Converter[PreVoteResponse, lite.BallotResponse]):
 
 
 class TransferVoteRequestConverter(Converter[VoteRequest, lite.BallotRequest]):
-    """Converts between VoteRequest and the protobuf type BallotRequest, sent by a candidate that the leader chose."""
+    """Converts between VoteRequest and the protobuf type BallotRequest, for a transfer of Raft leadership.
+
+    The request comes from the candidate that the current leader has chosen as its successor.
+    """
 
 
 class TransferVoteResponseConverter(Converter[VoteResponse, lite.BallotResponse]):

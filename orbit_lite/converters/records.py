@@ -172,10 +172,10 @@ def _paired(answers: Sequence[str]) -> dict[str, str]:
 
 
 def change_to_proto(change: Change, actor: str) -> lite.RecordChange:
-    """Convert a change to the message RecordChange.
+    """Convert a change of an actor's saved state to the protobuf message RecordChange.
 
     Args:
-        actor: the change's actor as text.
+        actor: the name of the changed actor, such as `Account:s:alice`.
     """
     proto = lite.RecordChange(
         actor, change.epoch, change.read, change.version, change.state, answers=_flat(change.answers)

@@ -71,7 +71,7 @@ class TransactionTargetConverter:
 
 
 def reference_in(state: Fields, prefix: str, key_kinds: KeyKinds) -> AddressableReference:
-    """Return the actor that the string fields `{prefix}_type` and `{prefix}_key` of a message name."""
+    """Build an actor's reference from two string fields of a message, `{prefix}_type` and `{prefix}_key`."""
     type_field, key_field = f"{prefix}_type", f"{prefix}_key"
     return ReferenceTextConverter.from_text(
         text(state, type_field), text(state, key_field), key_kinds, type_field=type_field, key_field=key_field

@@ -66,7 +66,10 @@ class Membership(MemberTable):
         self._placement = placement or Placement()
 
     def observe(self, info: NodeInfo, *, incarnation: int, now: float) -> Observation:
-        """Record an announcement, unless a later start of its node is known."""
+        """Record the description that a node has announced.
+
+        If the table already knows a higher incarnation (a later start) of that node, ignore it and return STALE.
+        """
         self.advance(now)
         if info.id in self._members and incarnation < self._members[info.id].incarnation:
             return Observation.STALE

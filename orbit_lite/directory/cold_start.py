@@ -32,7 +32,7 @@ class ColdStart:
         self._began = -inf
 
     async def begin_at(self, has_joined: asyncio.Event) -> None:
-        """Wait until this node has joined the cluster, and count the time limit of `wait` from that moment."""
+        """Wait until this node has joined the cluster, and then start the timer that limits how long `wait` blocks."""
         await has_joined.wait()
         self._began = asyncio.get_running_loop().time()
 

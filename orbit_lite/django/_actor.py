@@ -77,7 +77,11 @@ def _new_workflow(name: str) -> Callable[..., Coroutine[Any, Any, Any]]:
 
 
 class TaskActor:
-    """The base class of the actors that run Django tasks. Each actor has one run, whose id is the actor's key."""
+    """The base class of the actors that run Django tasks.
+
+    Each enqueued task gets its own actor, which executes the task as one run of a workflow. The id of that run is the
+    actor's key.
+    """
 
     task: ClassVar[Task]
     backend: ClassVar[Any]

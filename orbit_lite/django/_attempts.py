@@ -74,7 +74,11 @@ class TaskAttempt:
         return self.report["attempts"][-1]
 
     async def run_in_worker(self) -> Attempt:
-        """Run the task in a worker process. The worker sends Django's signals, unless it is killed first."""
+        """Run the task in a worker process.
+
+        Normally the worker sends Django's task signals. If the worker is killed before it can report the failure, this
+        process sends `task_finished` instead, provided that the failure is final.
+        """
         try:
             attempt: Attempt = await runs.call_in_worker(_InWorker(self))
         except _TaskFailed as failed:

@@ -62,8 +62,8 @@ class _NewRun(NamedTuple):
 class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
     """A Django task backend that sends each task to a node at once, without an outbox table.
 
-    It finds a node in the same way as the library's `Jobs` do when they launch a background job. It connects on first
-    use.
+    It prefers a node that runs in this process, and otherwise connects to a cluster on first use. The library's
+    background jobs (`Jobs`) find their node by the same rules.
     """
 
     supports_defer = True
@@ -187,10 +187,12 @@ class OutboxBackend(Backend):
         return Table().find(result_id, self.alias)
 
     def _has_local_node(self, task: Task, row: Row) -> bool:
-        """Return whether a node in this process may already have started the task in this row of the outbox.
+        """Return whether a node in this process may already have started a task whose row is still in the outbox.
 
-        If so, the caller asks that node for the task's result. In a test, the node may be the in-memory node of the
-        pytest fixture `orbit_node`, which that request starts if it is not running yet.
+        If so, the caller asks that node for the task's result.
+
+        In a test, the in-memory node of the pytest fixture `orbit_node` counts even if it is not running yet. Asking it
+        for the result starts it.
         """
         return not row.problem and local_nodes.find(self._type_of(task)) is not None
 
@@ -237,9 +239,10 @@ def setup(registry: ActorRegistry) -> None:
 
 
 def _begin(node: FedNode) -> Stop | None:
-    """Log any problems with the settings, and start moving tasks from the project's outbox, if any, to the node.
+    """Prepare a starting node for Django's tasks, and log any problems with the project's settings.
 
-    Return the function that stops that, or None without an outbox.
+    If the project has an outbox table, start moving its tasks to the node, and return a function that stops moving
+    them. Otherwise return None.
     """
     log_problems(node.threads)
     return feed(node) if uses_outbox() else None

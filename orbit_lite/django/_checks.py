@@ -41,7 +41,10 @@ def threads_for(loaded: LoadedConfig) -> int:
 
 
 def enlarge_pools() -> None:
-    """Raise the size limit of each database connection pool without a `max_size`, as far as the tasks need."""
+    """Enlarge Django's database connection pools, so that they suffice for all tasks that may run at once.
+
+    A pool whose settings have a `max_size` is left unchanged.
+    """
     for connection, options in _pools():
         if options.get("max_size") is None:
             with suppress(ImproperlyConfigured):  # Django raises it again if the database is used
@@ -50,7 +53,10 @@ def enlarge_pools() -> None:
 
 
 def find_problems() -> list[checks.CheckMessage]:
-    """Return the problems that `orbit_serve` would have with this environment and its default file of settings."""
+    """Return Django check messages for the problems that the command `orbit_serve` would have if it were started now.
+
+    The node's settings are read from the environment variables and from the default configuration file.
+    """
     try:
         return list(_problems(threads_for(load_config(environ=os.environ))))
     except (ConfigurationError, ImproperlyConfigured) as error:
@@ -58,7 +64,11 @@ def find_problems() -> list[checks.CheckMessage]:
 
 
 def log_problems(threads: int) -> None:
-    """Log the problems of a node that has this number of `blocking_threads`."""
+    """Log a warning for each problem that Django's settings would cause for running tasks on a node.
+
+    Args:
+        threads: the node's setting `blocking_threads`.
+    """
     for problem in _problems(threads):
         if not problem.is_silenced():
             _log.warning("%s: %s %s", problem.id, problem.msg, problem.hint)
@@ -135,7 +145,11 @@ def _pools() -> Iterator[tuple[Any, dict[str, Any]]]:
 
 
 def _size_in_node(connection: Any, options: dict[str, Any]) -> int:
-    """Return the `max_size` of a pool after `enlarge_pools`."""
+    """Return the size limit that a database connection pool has on a node that runs tasks.
+
+    That is the pool's configured `max_size`. Without one, it is a size that suffices for the tasks, which
+    `enlarge_pools` applies.
+    """
     if options.get("max_size") is not None:
         return int(options["max_size"])
     spare = ActorConfig().blocking_threads  # for jobs, queues without a limit, and threads that outlive a timeout
@@ -150,7 +164,8 @@ def _concurrency(*, unlimited: int) -> int:
     """Return how many tasks may run at a time, in all queues together.
 
     Args:
-        unlimited: the number to assume for all queues without a limit together.
+        unlimited: the number to add if any queue has no limit. It is added only once, however many such queues there
+            are.
     """
     limits = _limits()
     return sum(filter(None, limits)) + (unlimited if None in limits else 0)

@@ -64,8 +64,9 @@ class Strangers:
     def are_found(self, members: Iterable[NodeId], now: float) -> bool:
         """Return whether a node of another cluster takes tasks from the outbox.
 
-        A node counts as such if it has claimed rows, and is still not among the `members` `_JOINING` seconds later.
-        Each such node is reported once, and then forgotten until it claims rows again.
+        A node that has claimed rows but is not among the `members` may only just have joined this cluster. So it counts
+        as foreign only if it is still no member a few seconds (`_JOINING`) later. This method returns True once for
+        such a node, and then forgets the node until it claims rows again.
         """
         self._members.update(map(_signature, members))
         suspects = {signature: seen for signature, seen in self._suspects.items() if signature not in self._members}

@@ -15,7 +15,11 @@ from orbit_lite.django._interface import Task
 
 
 def declared_tasks() -> list[Task]:
-    """Import each application's `tasks` and the URLconf, and return the tasks of all loaded modules."""
+    """Find and return the Django project's tasks.
+
+    This imports the module `tasks` of each installed application, and the project's URLconf. It then collects the tasks
+    from all modules that are loaded.
+    """
     autodiscover_modules("tasks")
     urlconf = getattr(settings, "ROOT_URLCONF", None)
     if isinstance(urlconf, str):

@@ -31,7 +31,11 @@ def declared_groups() -> dict[str, Jobs]:
 
 
 def setup_jobs(registry: ActorRegistry) -> None:
-    """Register the `Jobs` groups in each installed application's `tasks.py` on a node. Use it as a setup function."""
+    """Register the Django project's background jobs on a node.
+
+    The jobs are those of the `Jobs` objects in each installed application's `tasks.py`. Pass this function to a node in
+    place of an actor class, and the node calls it with its registry.
+    """
     if not apps.ready:
         django.setup()
     for group in declared_groups().values():

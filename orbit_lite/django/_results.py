@@ -29,7 +29,11 @@ class Call(TypedDict):
 
 
 class Attempt(TypedDict):
-    """The record of one attempt at a task. Only a successful attempt has a `value`; its record is the run's result."""
+    """The record of one attempt at running a task.
+
+    Only a successful attempt has a `value`, which is the task's return value. The record of that attempt is saved as
+    the result of the workflow that runs the task.
+    """
 
     node: str
     began: int

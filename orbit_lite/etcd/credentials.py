@@ -83,7 +83,10 @@ class Login:
         return bool(self._config.user)
 
     async def renew(self, channel: PooledChannel, timeout: float) -> None:
-        """Get a new token if it is due. Concurrent calls share one login, since etcd takes long to check a password."""
+        """Log in to etcd for a new auth token, if it is time to replace the current token.
+
+        Concurrent callers share one login, because etcd takes a long time to check a password.
+        """
         if self._loop is not asyncio.get_running_loop():
             self._loop = asyncio.get_running_loop()
             self._lock = asyncio.Lock()

@@ -35,10 +35,11 @@ class EtcdConfig:
 
     Attributes:
         password_file: the file from which the password came. Each login reads it again.
-        cacert: a PEM file with the authorities to trust; None for the system's authorities.
+        cacert: a PEM file with the certificate authorities to trust; None for the system's authorities.
         cert: a PEM file with the client's certificate.
         key: a PEM file with that certificate's key.
-        prefix: the URL's path. The client does not apply it to keys; the directory on etcd keeps its keys there.
+        prefix: the path part of the URL. The `Etcd` client does not add it to keys. A cluster that keeps its directory
+            of nodes and actors in etcd uses it as the prefix of the directory's keys.
     """
 
     endpoints: tuple[Endpoint, ...]

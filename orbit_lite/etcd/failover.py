@@ -140,7 +140,10 @@ class Failover:
             now = monotonic()
 
     def leave(self, channel: PooledChannel, error: OrbitError) -> None:
-        """Go on to the next member after a failure, unless another call has done that already."""
+        """Switch to the next member of etcd, because a call on `channel` has failed.
+
+        Do nothing if another call has already switched away from that channel.
+        """
         if channel is self.current:
             self.current = self._members[(self._members.index(channel) + 1) % len(self._members)]
             self._departures += 1

@@ -46,7 +46,8 @@ class Event(NamedTuple):
 
     Attributes:
         kv: the key after the change; None if it was deleted, or its lease expired.
-        previous: the key before the change, if it existed and the watch asked for it. A mirror always fills this in.
+        previous: the key before the change; None if it did not exist. A watch fills this in only if it was created with
+            `previous=True`. The events of `Etcd.mirror` always have it.
     """
 
     key: str

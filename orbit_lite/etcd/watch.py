@@ -180,9 +180,14 @@ class Watch:
             return _Stream(channel, call, has_fixes, closing.pop_all())
 
     def _start(self, current: pb.ResponseHeader, *, has_fixes: bool) -> int:
-        """Return the `start_revision` for the watch's next stream.
+        """Return the revision at which the watch must start when it next connects to a member of etcd.
 
-        Raises Compacted if etcd was replaced or restored from a backup since the watch's last event.
+        Args:
+            current: the header of a recent response of etcd, with its revision and its cluster id.
+            has_fixes: whether the member's version is free of the bugs by which watches lose events.
+
+        Raises:
+            Compacted: etcd was replaced or restored from a backup since the watch's last event.
         """
         revision, self._cluster_id = self._cursor.revision, self._cluster_id or current.cluster_id
         if revision is None or revision < self._request.start_revision:

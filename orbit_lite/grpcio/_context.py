@@ -326,7 +326,7 @@ class ThreadContext(Context, api.ServicerContext):
             post(self._call.stream.loop, self._wakeup.fire)
 
     async def _relay(self) -> None:
-        """Run on the loop: send the replies that the handler's thread queues, and then the status."""
+        """Send the replies that the handler's thread queues, and then the status. This runs on the event loop."""
         is_last = False
         try:
             while not is_last:

@@ -14,7 +14,7 @@ from orbit_lite.grpcio._interfaces import LocalConnectionType
 
 @dataclass(frozen=True, repr=False, eq=False)
 class CallCredentials:
-    """The plugins that add metadata to a call."""
+    """Credentials for individual calls. They consist of plugins, each of which adds metadata such as an auth token."""
 
     plugins: tuple[Any, ...]
 

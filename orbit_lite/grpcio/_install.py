@@ -81,7 +81,7 @@ class _Finder(Loader):
 
 
 def missing(feature: str) -> Callable[..., NoReturn]:
-    """Return a function that raises NotImplementedError."""
+    """Return a placeholder for a grpcio feature that this package lacks. Calling it raises NotImplementedError."""
 
     def refuse(*_: object, **__: object) -> NoReturn:
         raise NotImplementedError(f"{_PACKAGE} has no {feature}: use grpcio for that")
@@ -90,7 +90,11 @@ def missing(feature: str) -> Callable[..., NoReturn]:
 
 
 def from_tools(name: str) -> Callable[[str], Any]:
-    """Return a function that imports a .proto file. It needs grpcio-tools, as in grpcio."""
+    """Return a function that imports a .proto file at run time, such as `grpc.protos`.
+
+    That function calls the function `name` of the package grpcio-tools. The package must be installed, as grpcio
+    requires too.
+    """
     return lambda protobuf_path: getattr(importlib.import_module("grpc_tools.protoc"), name)(protobuf_path)  # noqa: PLW0108
 
 

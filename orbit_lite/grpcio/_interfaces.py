@@ -45,7 +45,7 @@ class RpcError(Exception):
 
 
 class FutureTimeoutError(Exception):
-    """The time to wait for a future has passed."""
+    """A future did not finish within the caller's timeout."""
 
 
 class FutureCancelledError(Exception):
@@ -53,7 +53,7 @@ class FutureCancelledError(Exception):
 
 
 class Future(_Abstract):
-    """A result that may not be there yet."""
+    """The interface of the eventual result of an operation that runs in the background, such as a call."""
 
     @abstractmethod
     def cancel(self) -> bool:
@@ -89,7 +89,7 @@ class Future(_Abstract):
 
 
 class RpcContext(_Abstract):
-    """A call, on either side."""
+    """The methods that a client's call object and a server handler's context have in common."""
 
     @abstractmethod
     def is_active(self) -> bool:
@@ -287,7 +287,7 @@ class Channel(_Abstract):
 
 
 class Server(_Abstract):
-    """Serves calls."""
+    """The interface of a synchronous gRPC server."""
 
     @abstractmethod
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Any) -> None:

@@ -184,7 +184,7 @@ class Link(EndpointGroup):
         self.wake()
 
     def keep_dialling(self) -> None:
-        """Dial in the background until an endpoint is ready."""
+        """Keep trying to connect in a background task, until one of the channel's endpoints is ready for calls."""
         if self._is_connecting and not self._is_closed:
             self.spawn(self._connect(), f"connect {self.name}")
 
@@ -213,7 +213,7 @@ class Link(EndpointGroup):
                 watcher(state)
 
     def shut(self) -> asyncio.Task[None]:
-        """Close the connections."""
+        """Start closing the connections, and return the task that closes them. A second call returns the same task."""
         if self._closing is None:
             self._closing = spawn(self._pool.close(), f"close {self.name}")
             self._closing.add_done_callback(self._forget)

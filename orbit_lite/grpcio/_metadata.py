@@ -24,7 +24,7 @@ class _Wide(Metadata):
 
 
 def pairs_of(block: HeaderBlock | None) -> tuple[Metadatum, ...]:
-    """Return the metadata that was received."""
+    """Return the gRPC metadata in a received header block as (key, value) pairs. Without a block, there are none."""
     return () if block is None else tuple(map(Metadatum._make, _Wide.decode(block.fields).items()))
 
 

@@ -20,7 +20,7 @@ _logged: set[str] = set()
 
 
 def encoding_of(compression: Any) -> str:
-    """Return the grpc-encoding for a `Compression`; "" = none."""
+    """Return the value of the header `grpc-encoding` for a `Compression`, or an empty string for no compression."""
     return ("", DEFLATE, GZIP)[Compression(compression)] if HAS_GZIP else ""
 
 

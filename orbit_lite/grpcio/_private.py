@@ -318,7 +318,7 @@ for _owner, _name, _getter in _ATTRIBUTES:
 
 
 def make_modules() -> dict[str, ModuleType]:
-    """Return the private modules by name."""
+    """Create our stand-ins for grpcio's private modules, and return them in a dict by module name."""
     modules = {name: ModuleType(name) for name in _MODULES}
     for name, module in modules.items():
         vars(module).update(_MODULES[name])

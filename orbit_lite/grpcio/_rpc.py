@@ -585,7 +585,10 @@ class ThreadRpc(Rpc):
         self.wait(is_met)
 
     def wait(self, is_met: Callable[[], object] = bool, timeout: float | None = None) -> bool:
-        """Block until `is_met` holds or the call has ended. Return False if the timeout passes first."""
+        """Block until `is_met()` is true, or the call has ended. Return False if the timeout passes first.
+
+        The default condition is never true, so by default this waits for the end of the call.
+        """
         at = inf if timeout is None else monotonic() + timeout
         while not self.ends and not is_met():
             if (left := at - monotonic()) <= 0:

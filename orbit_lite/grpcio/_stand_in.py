@@ -41,10 +41,12 @@ _UNIX = 3
 
 
 def write_stand_in(folder: Path, release: str) -> Path:
-    """Write the wheel and return its path. Its bytes are the same on every system, so a lock file's hash holds.
+    """Write a wheel that installers accept as grpcio, but whose module `grpc` is this package. Return its path.
+
+    The wheel has the same bytes on every system, so its hash in a lock file stays valid.
 
     Args:
-        folder: Where to write it. It is created if it is missing.
+        folder: Where to write the wheel. The folder is created if it is missing.
         release: The release of grpcio that installers see, such as "1.86.1".
 
     Raises:

@@ -40,7 +40,10 @@ class _Head(HeadersReceived):
 
 
 class _Receiving(Connection):
-    """A connection on which the deprecated `receive` is used. Its methods take and return Stream objects, not ids."""
+    """The class that a connection gets once a program calls the deprecated method `receive` on it.
+
+    As in earlier releases, its methods take and return Stream objects instead of stream ids.
+    """
 
     __slots__ = ()
 

@@ -188,7 +188,10 @@ class Budgets:
             raise _calm("too many WINDOW_UPDATE or PRIORITY frames", b"too_many_updates")
 
     def waste(self, now: float) -> None:
-        """Raise ConnectionFault if far too many of the received bytes, of any frame type, were useless."""
+        """Raise ConnectionFault if the peer has sent far more useless bytes than useful bytes.
+
+        This check covers all received bytes, whatever the type of their frames.
+        """
         self._refill()
         self.harmless = _WASTE_RATIO * (self.useful + _WASTE)
         useless = self.received - self.harmless

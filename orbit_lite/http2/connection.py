@@ -485,9 +485,12 @@ class Connection:
             self.give_back()
 
     def reopen(self, stream: Stream, size: int) -> None:
-        """Return the `size` bytes of completed messages to the stream's window, and repay any borrowed window.
+        """Let the peer send `size` more bytes on a stream, after complete messages of that size were read from it.
 
-        The caller has returned these bytes to the connection's window by `took`.
+        If the stream had borrowed extra flow-control window to receive a large message, it now gives that window back.
+
+        This affects only the stream's window. The caller must already have returned the same bytes to the connection's
+        window, by calling `took`.
         """
         if self.probe is not None and self.probe.received(size, self.now):
             self.ping(PROBE)
@@ -609,7 +612,10 @@ class Connection:
     # ---------------------------------------------------------------- for the readers
 
     def answer(self, frame: bytes) -> None:
-        """Send an acknowledgement. Raises ConnectionFault if too many wait because the peer does not read them."""
+        """Queue a frame that acknowledges the peer's SETTINGS or PING.
+
+        Raises ConnectionFault if too many acknowledgements are queued, because the peer does not read them.
+        """
         self.answers += 1
         if self.answers > self.config.max_queued_answers:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "the peer does not read our answers", b"too_many_pings")

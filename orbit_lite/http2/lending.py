@@ -113,11 +113,14 @@ class Lending:
         return size
 
     def stretch(self, stream_id: int, size: int, windows: int, returnable: int = 0) -> int:
-        """Adjust the extra window that speeds up a stream toward `size` bytes. Return the change in bytes.
+        """Grow or shrink the extra flow-control window that a stream gets for speed. Return the change in bytes.
 
-        The stream gets at most a fixed fraction of what is left of the budget, and of the shared reserve.
+        The stream gets at most a fixed fraction of what is left of the connection's budget. The same holds for the
+        reserve that several connections share.
 
         Args:
+            size: the desired size of the extra window, in bytes.
+            windows: the sum of the initial windows of all open streams.
             returnable: the most bytes by which the window can shrink now. These are bytes that the application has
                 read, and for which no WINDOW_UPDATE was sent yet.
         """

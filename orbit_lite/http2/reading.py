@@ -151,7 +151,11 @@ class FrameReader:
     # ---------------------------------------------------------------- receiving
 
     def receive(self, data: bytes | memoryview, now: float) -> list[Event]:
-        """Return the events in the received bytes; keep no reference to `data`. Check `has_more` afterwards."""
+        """Parse received bytes, and return the resulting events. The reader keeps no reference to `data`.
+
+        It may stop early, so that other tasks get their turn. Then `has_more` is True, and the caller must call this
+        method again with `b""`.
+        """
         h2 = self.connection
         events = self._events = []
         self._requests = {}

@@ -65,11 +65,14 @@ _frame = lru_cache(256)(_Frame)
 
 @dataclass(slots=True, eq=False, repr=False)
 class Requests:
-    """A fast reader for consecutive small requests that have the same cached header block.
+    """A fast reader for consecutive small requests that all have the same header block.
+
+    The block must be in the HPACK decoder's cache of decoded blocks.
 
     Attributes:
-        recall: the decoder's function that looks up a header block in the cache. The decoder replaces it when the HPACK
-            table changes, and this reader is no longer valid then.
+        recall: the decoder's function that looks up a header block in that cache. The decoder switches to a new
+            function whenever the HPACK table changes. So this reader is valid only while the decoder still uses this
+            one.
         head: the decoded header block.
         first: the expected bytes of each request's HEADERS frame.
     """
@@ -79,7 +82,10 @@ class Requests:
     first: _Frame
 
     def read(self, h2: Connection, events: list[Event], data: bytes, begin: int, most: int) -> int:
-        """Read at most `most` requests from `begin` on, and return where they end."""
+        """Read up to `most` consecutive requests, from the position `begin` in `data`. Return the position after them.
+
+        If there are any, one `RequestsReceived` event for all of them is appended to `events`.
+        """
         first, at, size, streams = self.first, begin, len(data), h2.streams
         if size - at > h2.receive_window or h2.goaway_sent is not None:
             return begin

@@ -61,7 +61,10 @@ class BandwidthProbe:
             self.round_trip = seconds
 
     def arrived(self, size: int, now: float) -> None:
-        """Update the estimate `needed` from the rate of DATA. Call this as soon as `size` bytes arrive."""
+        """Note that `size` bytes of DATA have just arrived. Call this at once, because it measures their rate.
+
+        From that rate, it updates `needed`: the estimated size of a window that would not slow the peer down.
+        """
         if now - self._burst_at > self.round_trip / 4:  # else the pause before a burst would hide its rate
             self._burst = 0
             self._burst_at = now
@@ -71,7 +74,10 @@ class BandwidthProbe:
             self.needed = max(self.needed, min(int(2 * rate * self.round_trip), self._largest))
 
     def received(self, size: int, now: float = 0.0) -> bool:
-        """Count received DATA. Return whether to send a PING with PROBE now."""
+        """Count `size` bytes of received DATA. Return whether the caller should now send a PING to start a measurement.
+
+        The payload of that PING must be the constant `PROBE`.
+        """
         if self.window >= self._largest or (self._rests_until is not None and now < self._rests_until):
             return False
         self._bytes += size

@@ -24,10 +24,11 @@ _MILLISECOND: Final = timedelta(milliseconds=1)
 
 
 def write_entry(entry: object, **options: Any) -> bytes:
-    """Encode a dataclass as a log entry: a JSON list of its class's name and its fields.
+    """Encode a dataclass as a log entry: a JSON list with the name of its class, followed by its fields' values.
 
     Args:
-        options: passed to `json.dumps`. They are part of a state machine's stored format.
+        options: passed to `json.dumps`. They affect the stored bytes, so they are part of the log format of the state
+            machine that passes them.
     """
     return json.dumps([type(entry).__name__, *to_json(entry)], **options).encode()
 
@@ -43,7 +44,7 @@ def read_entry(kinds: Mapping[str, type[_Entry]], data: bytes) -> _Entry:
 
 
 def to_json(value: Any) -> Any:
-    """Return a field as JSON; a dataclass becomes the list of its fields."""
+    """Convert the value of a log entry's field to a JSON value. A dataclass becomes a list of its fields' values."""
     match value:
         case AddressableReference():
             return reference_to_json(value)

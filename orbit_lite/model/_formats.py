@@ -41,11 +41,12 @@ TO_METADATA = "orbit-to"
 
 
 def allowed_version(name: str, newest: int, release: str | None) -> int:
-    """Return the newest version of the named format that a node may write.
+    """Return the newest version of the storage format `name` that a node may write.
 
     Args:
         newest: the newest version that this program knows.
-        release: the node's setting `compatible_with`.
+        release: the node's setting `compatible_with`: an earlier release that must still be able to read the data. With
+            None, the result is `newest`.
     """
     return newest if release is None else RELEASED[release].get(name, 1)
 
@@ -64,7 +65,14 @@ def past_release(what: str, release: str | None) -> ConfigurationError:
 
 
 def check_format(what: str, found: object, known: int, error: type[OrbitError] = ConfigurationError) -> None:
-    """Raise `error` if a stored format's version is newer than `known`, and ValueError if `found` is no version."""
+    """Check that this program can read stored data that has the format version `found`.
+
+    Raises ValueError if `found` is not a positive integer, and the class `error` if it is newer than `known`.
+
+    Args:
+        what: describes the data, for the error's message.
+        known: the newest version that this program can read.
+    """
     if type(found) is not int or found < 1:
         raise ValueError(f"{what} has no valid version")
     if found > known:

@@ -69,7 +69,12 @@ def outcome_problem(result: str) -> str:
 
 
 def schedule_problem(calls: int, size: int) -> str:
-    """Return a message if so many scheduled calls, or `size` bytes of their arguments, exceed a limit; else ""."""
+    """Check the limits on scheduling calls. Return a message if one is exceeded, and otherwise an empty string.
+
+    Args:
+        calls: the number of calls that are scheduled at once.
+        size: the total bytes of their arguments.
+    """
     if calls > MOST_SCHEDULED:
         return _past(calls, MOST_SCHEDULED, "calls scheduled at once")
     return _past(size, LARGEST_SCHEDULED, "bytes of arguments in calls scheduled at once")

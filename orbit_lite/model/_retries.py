@@ -125,12 +125,13 @@ class Retries:
 
 
 def is_given_up(error: OrbitError) -> bool:
-    """Return whether the error says that a node has refused a call for good, because the call crashes nodes.
+    """Return whether the error says that a node has refused a call for good, because that call crashes nodes.
 
-    The refused call may be the failed call itself, or a call that it has made.
+    The refused call need not be the call that has raised `error`. It may also be a nested call, whose error has
+    propagated.
 
-    No error code marks this case. Nodes of all releases mark it only by the phrase `GIVEN_UP` in the error's message,
-    so that phrase must never change.
+    There is no error code for this case. Nodes of all releases signal it only by the phrase `GIVEN_UP` in the error's
+    message, so that phrase must never change.
     """
     return GIVEN_UP in error.message
 

@@ -71,16 +71,19 @@ def size_of(rows: Mapping[bytes, bytes | None]) -> int:
 
 
 class IndexKey(NamedTuple):
-    """An actor's key in one index of its type.
+    """An actor's key in one of the secondary indexes of its actor type.
 
     Attributes:
         name: the index's name. If the meaning of the keys changes, the index must get a new name.
-        key: None if the actor maintains the index, but has no entry in it.
+        key: the value under which the index lists the actor. None means that the actor has been indexed, but has no
+            entry in this index.
         is_unique: whether only one actor may have this key. A commit that gives the actor the key is refused if another
-            saved actor has it. It is also refused while another saved actor is not indexed yet. The check is skipped
-            for a change that only adds the missing index keys of a saved actor.
-        is_reserved: whether the key is only reserved for later use, in addition to the actor's present key. A reserved
-            key is checked like a unique key, and no other actor can get it. Scans of the index do not show it.
+            saved actor has it. It is also refused while any saved actor has not been indexed yet, because that actor
+            might have the same key. Neither check applies to a change that only adds the missing index keys of a saved
+            actor.
+        is_reserved: whether the actor only reserves the key, in addition to its present key. An actor does so while it
+            waits for the outcome of a two-phase commit. A reserved key is checked like a unique key, and no other actor
+            can get it. Scans of the index do not show it.
     """
 
     name: str
@@ -120,7 +123,10 @@ def unpack_index_keys(packed: bytes) -> tuple[IndexKey, ...]:
 
 @dataclass(frozen=True, slots=True)
 class GetRows:
-    """Asks for rows by key. The `RowPage` has the keys in the same order, with None for a missing row."""
+    """A request for the rows (key-value pairs) with these keys, from one of an actor's collections.
+
+    The store answers with a `RowPage` that has the keys in the same order. The value of a missing row is None.
+    """
 
     actor: AddressableReference
     epoch: int
@@ -157,12 +163,14 @@ class RowPage:
 
 @dataclass(frozen=True, slots=True)
 class ScanIndex:
-    """Asks for the actors with start <= key < end in an index, as an `ActorPage`, ordered by key and then by actor.
+    """A request to list the actors whose key in an index is in the range start <= key < end.
+
+    The store answers with an `ActorPage`, sorted by key and then by actor.
 
     Attributes:
         after: the key and the actor with which the previous page ended.
         with_records: whether the page has each actor's epoch, version and state.
-        with_keys: whether it has each actor's keys in all indexes.
+        with_keys: whether the page has each actor's keys in all indexes.
     """
 
     actor_type: str
@@ -209,10 +217,10 @@ class GetActors:
 
 @dataclass(frozen=True, slots=True)
 class SavedActor:
-    """An actor that a scan has found, with its saved record.
+    """An actor that a scan of the store has found, with its saved state.
 
     Attributes:
-        key: the actor's key in the scanned index. Only `ScanIndex` sets it.
+        key: the actor's key in the scanned index. It is empty unless the scan was a `ScanIndex` request.
     """
 
     actor: AddressableReference

@@ -42,7 +42,8 @@ class Update:
     """One message to the subscribers of an actor. All subscribers share the same object.
 
     Attributes:
-        text: the value, event or draft, as JSON.
+        text: the content as JSON. Depending on `kind`, it is the result of a read-only method, an event, or a draft (a
+            value that the actor sends to its subscribers without saving it).
         wire: the encoded message, cached when the first subscriber needs it.
     """
 

@@ -108,7 +108,10 @@ class NodeId(_Hashed):  # noqa: PLW1641  # see `_hashed`
 
     @classmethod
     def new(cls, key: str, namespace: str = DEFAULT_NAMESPACE) -> NodeId:
-        """Return the node id with this key and namespace, which come in the order of Orbit-RS's specification."""
+        """Return the node id with this key and namespace.
+
+        The key comes before the namespace here, as in Orbit-RS's specification.
+        """
         return cls(key, namespace)
 
     @classmethod
@@ -157,7 +160,7 @@ _parsed_once = lru_cache(_REMEMBERED_NODES)(_parsed)
 
 
 class KeyKind(enum.Enum):
-    """The kinds of actor keys, in the order of their field numbers."""
+    """The types that an actor's key can have, in the order of their fields in the protobuf message KeyProto."""
 
     STRING = 1
     INT32 = 2
@@ -237,7 +240,10 @@ class StringKey(Key):
 
 
 def is_ambiguous(key: Key) -> bool:
-    """Return whether a key of another kind has the same text, as 7 and "7" have."""
+    """Return whether the key's text form could also stand for a key of another kind.
+
+    For example, the integer key 7 and the string key "7" are both written as `7`.
+    """
     text = str(key)
     try:
         return str(Key.parse(text, KeyKind.INT64)) == text
@@ -322,7 +328,10 @@ class AddressableReference(_Hashed):
 
     @classmethod
     def of(cls, addressable_type: str, key: Key | str | int | None = None) -> AddressableReference:
-        """Return a reference for a plain key value, see `Key.of`."""
+        """Return a reference to the actor with this type and key.
+
+        The key may be a `Key`, or a plain str, int or None, which is converted as by `Key.of`.
+        """
         is_short = (type(key) is str and len(key) <= _REMEMBERED_TEXT) or type(key) is int
         if is_short and type(addressable_type) is str and len(addressable_type) <= _REMEMBERED_TEXT:
             return _referred_once(addressable_type, key)
@@ -404,12 +413,12 @@ class TransactionId:
 
 
 class ActorCaches:
-    """Empties this process's caches about actors after many actors were deactivated, to free their memory.
+    """Empties this process's caches about actors after many actors were deactivated, to free the caches' memory.
 
-    These caches hold actor references, and the nodes on which actors run.
+    The caches in question hold references to actors, and the ids of the nodes on which actors run.
 
     Attributes:
-        generation: grows each time that the caches are emptied.
+        generation: a counter of how often the caches have been emptied.
         clears: one function for each cache, which empties that cache.
     """
 

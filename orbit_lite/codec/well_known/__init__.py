@@ -81,7 +81,11 @@ class ListValue(PlainJson, NullableMessage, pb.ListValue):
 
 @well_known("Value")
 class Value(PlainJson, NullableMessage, pb.Value):
-    """A JSON value. `from_dict` and `to_dict` convert it from and to Python's. Its unset members are None."""
+    """Any JSON value: null, a number, a string, a bool, an object or an array.
+
+    The message has one field for each of these kinds, and the fields that are not set read as None. `from_dict` and
+    `to_dict` convert the message from and to a plain Python value.
+    """
 
     null_value: NullValue | None = field(1, "enum", group="kind", optional=True)
     number_value: float | None = field(2, "double", group="kind", optional=True)

@@ -63,9 +63,11 @@ class Mirror:
     def news_in(self, rows: Sequence[Change], server: str) -> Sequence[Change] | None:
         """Return those of the polled `rows` that this in-memory copy of the keys has not applied yet.
 
-        Return None if the copy may have missed changes that are not among the rows. That includes rows from another
-        database server than before, because that server may have lost changes. Other nodes may have acted on such a
-        change although this copy never saw it.
+        Return None if the copy may have missed changes that are not among the rows.
+
+        That is always assumed if the rows come from a different database server than before, as after a failover. The
+        new server may have lost the latest changes. This copy may never have seen those changes, while other nodes have
+        already acted on them.
 
         Args:
             rows: the rows of the change log, beginning with the last row that this copy has applied.

@@ -34,13 +34,14 @@ _COMPACT_EVERY = 100
 class PostgresKeys:
     """A `Store` that keeps the directory's keys and leases in PostgreSQL.
 
-    Only one `follow` may run at a time. Call `close` at the end.
+    Only one call of the method `follow` may run at a time. Call `close` at the end.
 
     Args:
         address: the database.
         cluster_id: the cluster whose keys these are.
-        lease_duration: the node's lease in seconds, from which all intervals and time limits follow.
-        sharing: an instance in another thread whose connection this instance uses. Only that instance needs `close`.
+        lease_duration: the length of the node's lease, in seconds. All intervals and time limits are derived from it.
+        sharing: another `PostgresKeys`, which runs in another thread. If it is passed, the new object uses its database
+            connection instead of opening one, and only `sharing` has to be closed.
     """
 
     def __init__(
@@ -220,7 +221,10 @@ class PostgresKeys:
         return self._polled_at + self._lease_duration * (_BUSY_POLL if is_busy else _IDLE_POLL)
 
     async def _end_expired_lease(self, mirror: Mirror) -> None:
-        """Delete the keys of one expired lease, and then the lease. Of several nodes that try it, one succeeds."""
+        """Delete the keys of one expired lease, and then the lease itself.
+
+        Several nodes may try this at the same time. Only one of them succeeds, and the others give up.
+        """
         expired = self._expiry.expired(_now())
         if not expired:
             return

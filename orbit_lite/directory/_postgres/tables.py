@@ -143,7 +143,10 @@ class Tables:
         return Poll(changes, overdue, clock_ms / 1000)
 
     async def append(self, change: Change, last: Position) -> bool:
-        """Add a row if the log still ends at `last`, and return whether it did. Raises LeaseExpired."""
+        """Append a row to the log of key changes, if the log still ends at `last`. Return whether it was added.
+
+        Raises LeaseExpired if the change attaches the key to a lease that has expired.
+        """
         [(has_lease, is_appended)] = await self._run(
             _APPEND,
             revision=change.position.revision,
@@ -162,7 +165,7 @@ class Tables:
         await self._run(_COMPACT, kept=KEPT_CHANGES)
 
     async def grant(self, lease: int, seconds: int) -> None:
-        """Add a lease."""
+        """Create a lease with the id `lease`, which expires after `seconds` unless it is renewed."""
         await self._run(_GRANT, lease=lease, ttl_ms=seconds * 1000)
 
     async def renew(self, lease: int) -> bool:
@@ -170,7 +173,11 @@ class Tables:
         return bool(await self._run(_RENEW, lease=lease))
 
     async def drop_lease(self, lease: int, last: Position) -> None:
-        """Delete an expired lease, unless it was renewed meanwhile or any key has changed since the log row `last`."""
+        """Delete an expired lease.
+
+        Do nothing if the lease has been renewed meanwhile, or if the log of key changes no longer ends at the row
+        `last`.
+        """
         await self._run(_DROP_LEASE, lease=lease, last=last.nonce)
 
 

@@ -27,14 +27,15 @@ _HOMES = 10_000
 
 
 class AnnouncedDirectory:
-    """A directory without consensus, which computes each actor's home from a table of the known members.
+    """A directory without consensus, which computes the node for each actor from a table of the known members.
 
-    The code that talks to other nodes keeps `table` up to date.
+    The directory does not contact other nodes itself. Its user must do so, and record their answers in `table`.
 
     Args:
-        lease_duration: seconds for which a node's answer is trusted.
+        lease_duration: seconds for which a node counts as alive after it has answered.
         placement: chooses the host of an actor.
-        seeds: addresses of nodes that have not answered yet, or never will, such as the nodes of Orbit-RS.
+        seeds: configured addresses of nodes that have not described themselves yet. Some nodes never do, such as the
+            nodes of Orbit-RS.
     """
 
     #: This directory has no lease that could expire.
@@ -108,7 +109,11 @@ class AnnouncedDirectory:
         return self.table.moves
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
-        """Return 0 if the actor lives on this node, and None otherwise. This directory does not count epochs."""
+        """Return 0 if the actor belongs on this node, and None otherwise.
+
+        Other directories return an epoch here: a fencing token that grows each time the actor is placed. This directory
+        keeps no such numbers.
+        """
         return 0 if self.known_home(reference) == self._node_id else None
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:

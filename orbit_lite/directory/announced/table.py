@@ -36,7 +36,7 @@ FORGOTTEN_AFTER = 20
 
 
 class Observation(enum.Enum):
-    """The result of `MemberTable.observe`: whether the node that has answered is new, already known, and so on."""
+    """The result of `MemberTable.observe`: how a node's answer compares with what the table knew about that node."""
 
     JOINED = "joined"
     """An unknown node, or a known one that has restarted."""
@@ -108,7 +108,7 @@ class MemberTable:
     # ------------------------------------------------------------ updates
 
     def set_self(self, info: NodeInfo, *, incarnation: int = 0) -> None:
-        """Set our own node's description, which is always trusted."""
+        """Set the description of this node. Unlike the entries of other members, it never expires."""
         if info.id != self.node_id:
             raise ConfigurationError(f"node {self.node_id} cannot speak for {info.id}")
         self._self = info, incarnation

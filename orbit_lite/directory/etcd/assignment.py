@@ -10,15 +10,16 @@ __all__ = ["assign"]
 
 
 def assign(view: View, unix_time: float) -> tuple[Owner, ...]:
-    """Return the owner that each of the directory's partitions should have.
+    """Return the node that should own each partition of the directory.
 
-    Partitions are spread evenly: no candidate gets more than one partition more than another. But they are not
-    rebalanced while a node whose key has vanished may still run actors, because a new owner would have to wait for that
-    node.
+    Partitions are spread evenly, so that the shares of any two eligible nodes differ by at most one. This rebalancing
+    is put off while a node whose key has vanished from etcd may still run actors. A new owner would have to wait for
+    that node before it could serve, whereas the present owner can go on.
 
     Args:
-        unix_time: the current time, which is the lowest term that a new owner can get. So terms keep growing even if
-            etcd has lost the earlier terms. Actors' epochs are derived from terms, and so keep growing too.
+        unix_time: the current time. Each new owner gets a term (a number that grows with each change of owner), and the
+            term is at least this time. So terms keep growing even if etcd has lost the earlier terms. Actors' epochs
+            (their fencing tokens) are derived from terms, and so keep growing too.
     """
     shares: dict[int, list[int]] = {registration: [] for registration in _candidates(view)}
     if not shares:

@@ -174,7 +174,8 @@ class EtcdDirectory:
     async def next_change(self) -> None:
         """Wait until a member joins, leaves or changes.
 
-        Callers then look at all members, so a large cluster waits a moment longer to collect further changes.
+        This returns after a short extra delay, which grows with the number of members. Callers examine all members each
+        time it returns, and the delay lets them handle several changes at once.
         """
         await self.session.next_change()
         await asyncio.sleep(len(self._view.live) * _COLLECTING)
@@ -226,9 +227,10 @@ class EtcdDirectory:
         return member.info.id if member is not None and member.life in self._view.live else None
 
     def note_stuck(self, node_id: NodeId, actors: Sequence[AddressableReference]) -> None:
-        """Record a node's report that methods of these actors block its event loop.
+        """Record a report from the node `node_id` that methods of these actors block its event loop.
 
-        While such reports keep coming, the actors do not start on this node.
+        Those methods are still running there. So this node does not start the same actors while such reports keep
+        coming.
         """
         if self._url(node_id) is not None:
             self._stuck.note(node_id, actors, asyncio.get_running_loop().time())
@@ -247,7 +249,11 @@ class EtcdDirectory:
         return self.session.problem or "the lease of this node has expired"
 
     async def refresh(self, reference: AddressableReference | None = None) -> None:
-        """Drop the cached home of an actor. Without an actor, catch up with etcd, and drop all cached homes."""
+        """Forget the cached node of an actor, so that the next call looks it up again.
+
+        If `reference` is None, wait until this node knows the members that etcd lists now, and then clear the whole
+        cache.
+        """
         if reference is None:
             await self._catch_up()
             self._cache, self._old_cache = {}, {}
@@ -323,15 +329,15 @@ class EtcdDirectory:
 
     @property
     def _doubt(self) -> str:
-        """The reason why this node does not call the other members yet, or an empty string if it may call them.
+        """The reason why this node must not call the other members yet, or an empty string if it may call them.
 
-        The directory's keys may have been copied from another cluster. The members that they list would then belong to
-        that cluster. Normally such members refuse this node's calls, because each call carries a membership token that
-        identifies its cluster. But members of earlier releases do not check tokens, so this node waits if such a member
-        is listed.
+        The directory's keys may have been copied from another cluster. The members in those keys would then belong to
+        that other cluster, and this node must not work with them. Normally they would refuse its calls, because each
+        call carries a membership token that identifies the caller's cluster. But nodes of earlier releases do not check
+        these tokens. So this node waits if the keys list such a node.
 
-        The wait ends after one lease duration, since copied keys expire within that time. It ends earlier if a member
-        confirms the keys (`View.vouch`), which proves that they are no copy.
+        The wait ends after one lease duration, since nobody renews copied keys, and they expire within that time. It
+        ends earlier if another member vouches for the keys (`View.vouch`), which proves that they are not a copy.
         """
         if (
             self._was_settled
@@ -345,10 +351,12 @@ class EtcdDirectory:
         return ""
 
     def _guess(self, reference: AddressableReference) -> NodeId | None:
-        """Guess the actor's node when the owner of its partition cannot be asked, and cache the guess.
+        """Guess the actor's node when the owner of its directory partition cannot be asked, and cache the guess.
 
-        The guess is the node that an owner would choose. Most actors run on that node, so they stay reachable after
-        their partition's owner has failed. If the choice is this node, or there is no host, no guess is made.
+        The guess is the node that would be chosen if the actor were placed now. Most actors do run on that node. So
+        they stay reachable after the node that owns their partition has failed.
+
+        Return None if the chosen node is this node, or if no node hosts the actor's type.
         """
         if (chosen := self._placement.place(reference, self.hosts_of(reference.addressable_type))) is not None:
             self._remember(reference, self._view.member(chosen))
@@ -361,10 +369,15 @@ class EtcdDirectory:
             self._cache[reference] = host
 
     async def _miss_hosts(self, reference: AddressableReference) -> str:
-        """Handle an actor whose type has no known host: raise AddressableNotFound, unless a host is about to register.
+        """Decide whether a call should wait or fail, when no known node hosts its actor's type.
+
+        This first catches up with etcd, which may list a host by now.
 
         Returns:
-            The reason for which the caller has to wait.
+            A text for messages that says why the caller has to wait.
+
+        Raises:
+            AddressableNotFound: there is still no host, and none is expected to register soon.
         """
         await self._catch_up()
         name, view = reference.addressable_type, self._view
@@ -431,9 +444,10 @@ class EtcdDirectory:
             self.session.lease.number += 1
 
     async def _sweep(self) -> None:
-        """Once per lease, drop old cache entries, and release the actors that were placed here but never started.
+        """Once per lease duration, drop old cache entries, and release actors that were placed here but never started.
 
-        An actor never starts if its call was cancelled, or named a method that does not exist.
+        An actor is placed on a node when a call for it arrives. It is not started if that call is then cancelled, or
+        names a method that does not exist.
         """
         while True:
             due = list(self._unchecked)

@@ -43,12 +43,14 @@ def member_key(node_id: NodeId) -> str:
 class Member:
     """One registration of a node, as its key in etcd describes it.
 
-    A registration lasts from when the node registers until it stops or loses its lease.
+    A registration lasts from when the node registers until it stops or loses its lease. A process that has lost its
+    lease may register again.
 
     Attributes:
         life: the id of the registration, which is the id of its lease in etcd.
         incarnation: a number that grows with each start of the node's process.
-        ended: the id of an earlier registration of the same process, whose actors have all stopped; 0 if there is none.
+        ended: the id of the process's previous registration; 0 if there is none. It tells other nodes that all actors
+            of that registration have stopped, so that they need not wait for its lease to run out.
         storage: identifies where the node keeps durable state; empty if it keeps none.
         longest_lease: the longest lease duration, in seconds, among all nodes that may still be running actors, as far
             as this node knows.

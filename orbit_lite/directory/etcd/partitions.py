@@ -41,10 +41,13 @@ def most_holdings(info: NodeInfo) -> int:
 
 
 class Partitions:
-    """Keeps the placement tables of the partitions that this node owns, and answers other nodes as their `Peer`.
+    """Serves the partitions of the actor directory that this node owns.
+
+    It keeps tables of which node hosts each actor in those partitions. It also answers the directory calls of other
+    nodes, by implementing the interface `Peer`.
 
     Args:
-        connect: returns a client for the `Peer` at a URL.
+        connect: returns a client for the `Peer` of the node at a URL.
         spawn: runs a task until the directory stops.
     """
 
@@ -126,7 +129,11 @@ class Partitions:
     # ------------------------------------------------------------ Peer
 
     async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
-        """Return the host of an actor in a partition that this node owns, or why the asking node has to wait."""
+        """Answer another node's question which node hosts an actor. See `Peer.locate` for the arguments.
+
+        If this node does not serve the actor's partition now, or cannot name a host yet, the answer says why the asking
+        node has to wait.
+        """
         table = self.tables.get(owner)
         if table is None or partition_of(actor) not in table.partitions or self._session.lease.permit() is None:
             return Answer(waits="its partition is getting a new owner")
@@ -139,9 +146,12 @@ class Partitions:
             table.vacate(actor, epoch)
 
     async def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:
-        """Yield the actors that this node hosts in the partitions of a new owner, in one page or more.
+        """Yield the actors that this node hosts in these partitions, for the partitions' new owner.
 
-        Raises ClusterError if this node has another registration, or does not learn of the new owner in time.
+        The list comes in pages. There is at least one page, which may be empty.
+
+        Raises ClusterError if `registration` is not the id of this node's current registration, or if this node does
+        not learn of the new owner from etcd in time.
         """
         session = self._session
         if not await session.wait_for(lambda: session.holdings.may_report(owner, registration)):
@@ -200,14 +210,16 @@ class Partitions:
         return True
 
     async def _eject(self, table: Table, registrations: Sequence[int]) -> None:
-        """Expel nodes that still renew their leases in etcd, but have not answered this node for a whole lease.
+        """Expel nodes that still renew their leases in etcd, but have not answered this node for a lease duration.
 
         The new owner of a partition needs every member's list of actors, so such nodes would block each new owner.
         Deleting their keys removes them from the cluster.
 
-        But the fault may lie with this node. So it expels nobody unless most members have answered it. And if this node
-        has lost its own lease earlier, it spares the nodes that were members then, since one of them may have expelled
-        it.
+        But this node may itself be the one that is cut off. So there are two safeguards:
+
+        - It expels nobody unless more members have answered it than have stayed silent.
+        - If it has lost its own lease earlier, another member may have expelled it. It then spares all nodes that were
+          members at that time, so that two nodes do not keep expelling each other.
         """
         if len(table.reported) <= len(registrations):
             return

@@ -13,12 +13,14 @@ __all__ = ["Answer", "Host", "Page", "Peer", "Store"]
 
 
 class Answer(NamedTuple):
-    """The answer of a partition's owner to the question which node hosts an actor.
+    """The answer to the question which node hosts an actor. It comes from the owner of the actor's partition.
+
+    If the actor has no host yet, the owner chooses a node, and names it in the answer. The chosen node becomes the host
+    only when it asks the same question itself.
 
     Attributes:
-        life: the registration id of the actor's host; 0 if none is chosen yet. For an actor without a host, it may name
-            the chosen node, which becomes the host once it asks the same question itself.
-        epoch: the epoch under which the asking node may run the actor; 0 unless the asking node is the host.
+        life: the registration id of the host or of the chosen node; 0 if no node is chosen yet.
+        epoch: the fencing token with which the asking node may run the actor; 0 unless the asking node is the host.
         waits: the reason why the actor has no host yet, as text for messages.
     """
 
@@ -32,7 +34,7 @@ class Page(NamedTuple):
 
     Attributes:
         actors: (actor, epoch) pairs.
-        is_settled: whether the reporting node is sure that only current members run actors.
+        is_settled: whether the reporting node is sure that no node which has left the cluster is still running actors.
     """
 
     actors: Sequence[tuple[str, int]]
@@ -51,7 +53,10 @@ class Host(Protocol):
 
     @property
     def waits(self) -> str:
-        """The reason why the node may not be a member now; empty if it may."""
+        """The reason why the node is not fit to be a member of the cluster now, or an empty string if it is fit.
+
+        For example, the node may be unable to save the state of its actors.
+        """
 
     async def active(self, addressable_type: str) -> Collection[AddressableReference]:
         """Return the actors of a type that run here."""
@@ -74,11 +79,19 @@ class Peer(Protocol):
     """
 
     async def locate(self, owner: Owner, actor: str, asker: int) -> Answer:
-        """Return the host of an actor in a partition of this owner. `asker` is the asking node's registration id."""
+        """Ask the owner of an actor's directory partition which node hosts the actor.
+
+        Args:
+            owner: the partition's owner, as the asking node knows it.
+            asker: the id of the asking node's registration.
+        """
         ...
 
     async def vacate(self, actor: str, epoch: int) -> None:
-        """Forget the actor's host, if the actor still has this epoch."""
+        """Remove the record of which node hosts the actor, because that node has given the actor up.
+
+        Do nothing if the recorded epoch is no longer `epoch`, which means that the actor has been placed again.
+        """
         ...
 
     def report(self, owner: Owner, partitions: Sequence[int], registration: int) -> AsyncGenerator[Page, None]:

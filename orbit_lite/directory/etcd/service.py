@@ -47,7 +47,7 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
         return lite.LocateResponse(*await self._peer.locate(owner, actor, locate_request.asker))
 
     async def vacate(self, placed_actor: lite.PlacedActor) -> lite.VacateResponse:
-        """Forget the host of an actor."""
+        """Remove the record of which node hosts an actor, because that node has given the actor up."""
         if (host := self._peer.host_of(placed_actor.actor, placed_actor.epoch)) is not None:
             self._check_name(host)
         await self._peer.vacate(placed_actor.actor, placed_actor.epoch)
@@ -56,7 +56,7 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
     async def list_placed(
         self, list_placed_request: lite.ListPlacedRequest
     ) -> AsyncGenerator[lite.ListPlacedResponse, None]:
-        """Yield this node's actors in some partitions."""
+        """Yield, in pages, the actors that this node hosts in the requested directory partitions."""
         asked = list_placed_request
         async with aclosing(self._peer.report(Owner(asked.owner, asked.term), asked.partitions, asked.life)) as pages:
             async for page in pages:

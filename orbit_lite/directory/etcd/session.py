@@ -98,7 +98,7 @@ class Session:
         self._must_assign = asyncio.Event()
 
     def pause(self, failures: int) -> float:
-        """Return the seconds to wait before a retry."""
+        """Return the seconds to wait before the next attempt, after this many failures in a row."""
         return self._backoff.after(failures, random.random())
 
     async def next_change(self) -> None:
@@ -126,7 +126,11 @@ class Session:
     # ------------------------------------------------------------ the keys
 
     async def follow(self) -> None:
-        """Keep the view up to date. List all keys again whenever the watch ends, after a compaction, too."""
+        """Keep `view`, this node's copy of the directory's keys, up to date by watching etcd.
+
+        Whenever the watch ends, list all keys again and start a new watch. That includes a watch that ends because etcd
+        has compacted its history.
+        """
         loop, failures = asyncio.get_running_loop(), 0
         while True:
             began = loop.time()
@@ -314,9 +318,11 @@ class Session:
         ).encode()
 
     def _succeed(self, entry: Entry | None) -> None:
-        """Prepare to replace the key that an earlier process of this node has left in etcd.
+        """Prepare to overwrite this node's key in etcd, which another process with the same node id may have written.
 
-        Raises NodeSuperseded if a later process has written the key.
+        Before this process first registers, it raises its incarnation number above the number in the key. Afterwards, a
+        higher number in the key means that a newer process has taken over the node id. This method then raises
+        NodeSuperseded.
         """
         other = None if entry is None else entry.content
         if not isinstance(other, Member):

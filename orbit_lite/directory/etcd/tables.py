@@ -62,7 +62,13 @@ class Table:
         return self.is_complete
 
     def take(self, registration: int, page: Page) -> None:
-        """Add one page of a host's report to the table. After the last page, the caller adds the host to `reported`."""
+        """Add one page of a node's list of its actors to the table.
+
+        After the last page, the caller must add the node to the set `reported`.
+
+        Args:
+            registration: the registration id of the node that has sent the list.
+        """
         for actor, epoch in page.actors:
             entries = self.partitions.get(partition_of(actor))
             if entries is not None and epoch > entries.get(actor, (0, 0))[1]:
@@ -163,12 +169,14 @@ class Holdings:
     def may_report(self, owner: Owner, registration: int) -> bool:
         """Return whether this node may send the list of its actors to `owner`, the new owner of a partition.
 
-        There are two conditions. `registration` must be the id of this node's current registration. And this node must
-        already have learned of the new owner from etcd. From then on, `accept` ignores actors from earlier owners, so
-        the list cannot miss any of those.
+        There are two conditions:
+
+        - `registration` is the id of this node's current registration.
+        - This node has already learned of the new owner from etcd. From then on, it ignores any late permission from an
+          earlier owner to run an actor (see `accept`). So no earlier owner can add an actor after the list was sent.
         """
         return registration == self.life and owner in self._view.owners
 
     def report(self, partitions: Container[int]) -> list[tuple[AddressableReference, int]]:
-        """Return the actors in the partitions, with their epochs."""
+        """Return the actors that this node may run in these directory partitions, each with its epoch."""
         return [(actor, epoch) for actor, (epoch, where) in self.actors.items() if where in partitions]

@@ -121,13 +121,14 @@ class View:
             self._senior = member
 
     def confirm(self, moment: float) -> list[NodeId]:
-        """Mark as ended the nodes whose keys have vanished, and whose leases had certainly run out by `moment`.
+        """Stop waiting for the nodes whose keys have vanished, and whose leases had certainly run out by `moment`.
 
-        Their actors may then be placed elsewhere.
+        Those nodes can no longer be running actors, so their actors may be placed elsewhere.
 
         Args:
             moment: the last time at which this node verified that etcd had not been restored from a backup. The current
-                time would not be safe, because a restore may have brought back the key of a vanished node.
+                time would not be safe. A restore since `moment` may have brought back the key of a vanished node, which
+                could then go on running its actors.
 
         Returns:
             The ids of the nodes that left so long ago that the view now forgets them altogether.
@@ -151,13 +152,14 @@ class View:
     def vouch(self, term: int) -> None:
         """Accept another node's assurance that no former member still runs actors.
 
-        A node that has just listed the keys cannot know of members that vanished shortly before. Without this
-        assurance, it has to wait one lease duration for them.
+        A view begins by listing all keys in etcd. The listing does not show members whose keys vanished shortly before,
+        although they may still run actors. Without an assurance, this node has to wait one lease duration for them.
 
         Args:
-            term: the term of a partition's owner that the other node knew when it gave the assurance. The assurance is
-                ignored unless this term is newer than all terms in this view's last listing of the keys. With an older
-                term, the other node may not have seen everything that happened before that listing.
+            term: shows how recent the other node's knowledge is. It is the term of a partition's owner (a number that
+                grows with each change of owner) that the other node knew when it gave the assurance. If this term is
+                not newer than all terms in the listing, the other node may not know yet what happened before the
+                listing. Its assurance is then ignored.
         """
         if term > self._listed_term:  # else that node may not know yet what happened before the listing
             self.blind_until = None

@@ -22,14 +22,15 @@ class HomeWatch:
 
     Two events stop actors:
 
-    - The node's lease runs out by the node's own clock. A node that is cut off would never hear of it otherwise.
-    - The directory shows that an actor no longer belongs here. That change is already in force, so the actor stops at
-      once.
+    - The node's lease runs out. The node measures this by its own clock, because the cluster cannot notify a node that
+      is cut off.
+    - The directory shows that an actor no longer belongs here. Another node may already run the actor then, so it is
+      stopped at once.
 
     Call `start` first. Call `close` after the actors have been closed.
 
     Args:
-        forget: called with each node that the cluster has dropped.
+        forget: called with the id of each node that has been removed from the cluster.
     """
 
     def __init__(self, directory: ReplicatedDirectory, actors: ActorSystem, forget: Callable[[NodeId], None]) -> None:

@@ -76,7 +76,7 @@ _TAGS = _LENGTH, _SUSPECTED, _HELD = "orbit.lease", "orbit.suspected", "orbit.he
 
 @dataclass(frozen=True, slots=True)
 class Renew:
-    """A heartbeat, with which a node asks a voter to support the lease of its current registration."""
+    """A node's heartbeat to a Raft voter. If a majority of the voters accepts it, the node's lease is renewed."""
 
     node_id: NodeId
     incarnation: int
@@ -84,10 +84,12 @@ class Renew:
 
 @dataclass(frozen=True, slots=True)
 class Testify:
-    """The leader's question to a voter: how long ago did it last accept a heartbeat of this suspected registration?
+    """The leader's question to a voter: how long ago did the voter last accept a heartbeat from this node?
+
+    The leader asks this about a node that it suspects of being dead, before it ends that node's lease.
 
     Attributes:
-        revision: the revision of the log entry in which the leader has suspected the node.
+        revision: the `revision` of the log entry with which the leader has marked the node as suspected.
     """
 
     node_id: NodeId
@@ -133,7 +135,10 @@ def with_length(info: NodeInfo, length: float) -> NodeInfo:
 
 
 def length_of(register: Register) -> float:
-    """Return the length in seconds of the entry's heartbeat lease, or inf if the entry has no such lease."""
+    """Return the length, in seconds, of the lease that the node of this `Register` entry renews by heartbeats.
+
+    Return infinity if the node has no such lease, and renews its registration only by log entries.
+    """
     text = register.info.capabilities.tags.get(_LENGTH, "")
     return int(text) / 1000 if text.isdecimal() else math.inf
 
@@ -153,8 +158,9 @@ def suspicion(register: Register) -> Register:
 
     Voters that have applied the entry refuse the node's heartbeats.
 
-    The entry is a copy of the node's last `Register` entry, with a tag and with `revision` raised by one. The node
-    never uses that number itself, because it raises its own revisions by two.
+    The entry is a copy of the node's last `Register` entry, with two changes. It has a tag that says "suspected", and
+    its `revision` is higher by one. That revision cannot collide with a revision of the node's own entries, because the
+    node counts in steps of two.
     """
     info = register.info
     return replace(
@@ -163,10 +169,11 @@ def suspicion(register: Register) -> Register:
 
 
 def expiry(suspected: Register, held: Iterable[AddressableReference] = ()) -> Register:
-    """Return the entry that ends a suspected registration, and frees its actors.
+    """Return the log entry that ends a suspected node's registration, so that its actors may be placed elsewhere.
 
     Args:
-        held: the actors in whose methods the node is stuck. They may not start elsewhere yet.
+        suspected: the log entry with which the leader has marked the node as suspected of being dead.
+        held: the actors whose methods block the node's event loop. These actors must not start elsewhere yet.
     """
     tags = {name: value for name, value in suspected.info.capabilities.tags.items() if name != _HELD}
     if actors := [reference_to_json(reference) for reference in sorted(held)]:
@@ -175,9 +182,12 @@ def expiry(suspected: Register, held: Iterable[AddressableReference] = ()) -> Re
 
 
 def held_by(register: Register) -> list[AddressableReference]:
-    """Return the actors that are listed as stuck in the entry that has ended a node's lease.
+    """Return the actors in whose methods a node was stuck when its lease was ended.
 
-    The node's event loop is blocked in methods of these actors, so they may not start on another node yet.
+    The node's event loop is blocked in those methods, so the actors must not start on another node yet.
+
+    Args:
+        register: the log entry with which the leader has ended the node's lease. It lists the actors in a tag.
     """
     try:
         return [reference_from_json(actor) for actor in json.loads(register.info.capabilities.tags.get(_HELD, "[]"))]
@@ -198,10 +208,12 @@ def is_replaceable(node_id: NodeId, voters: Collection[NodeId]) -> bool:
 
 
 class Support:
-    """Counts the voters' answers to the heartbeats of one registration.
+    """Tracks which of this node's heartbeats a majority of the Raft voters has accepted.
+
+    Each registration of the node has its own `Support`.
 
     Attributes:
-        since: when the node sent the latest heartbeat that a majority has accepted.
+        since: the time at which the node sent the latest heartbeat that a majority has accepted.
     """
 
     def __init__(self) -> None:
@@ -209,7 +221,10 @@ class Support:
         self._latest: dict[NodeId, tuple[float, frozenset[NodeId]]] = {}
 
     def take(self, witness: NodeId, asked: float, answer: Answer) -> bool:
-        """Count a voter's answer to the heartbeat that was sent at `asked`. Return whether `since` has advanced."""
+        """Count the answer of the voter `witness` to the heartbeat that was sent at the time `asked`.
+
+        Return True if a majority has now accepted a newer heartbeat than before, so that `since` has advanced.
+        """
         voters = answer.voters
         if answer.silence is None or witness not in voters:
             return False
@@ -222,11 +237,13 @@ class Support:
 
 
 class Pace:
-    """Chooses the length of the lease that heartbeats renew. The later recent renewals were, the longer the lease.
+    """Chooses the length of a node's heartbeat lease: the lease that the node renews by heartbeats to the Raft voters.
+
+    If recent renewals were delayed, it chooses a longer lease, which can outlast such delays.
 
     Args:
-        shortest: the least length, in seconds.
-        longest: the greatest length, in seconds.
+        shortest: the minimum length, in seconds.
+        longest: the maximum length, in seconds.
         grace: the seconds at the end of a lease that the node needs to stop its actors. It runs no calls then.
     """
 
@@ -261,10 +278,11 @@ class Pace:
         return self._length_at(now)
 
     def certain(self, now: float) -> float:
-        """Return how many seconds ahead the node can safely promise that it may still run actors.
+        """Return for how many seconds from now the node can promise to run actors, even if it shortens its lease.
 
-        The lease gets shorter as old delays are forgotten. So the result is based on the shortest lease that the node
-        may switch to in the near future, not on its present lease.
+        A delayed renewal makes the lease longer only for a while. After that, the node switches back to a shorter
+        lease. So the result is based on the shortest lease that the node may switch to in the near future, not on its
+        present lease.
         """
         return usable(self._length_at(now + self._lengths[-1]), self._grace)
 
@@ -289,7 +307,8 @@ class Witness:
     def renew(self, request: Renew, known: Register | None, now: float, *, is_current: bool) -> float | None:
         """Handle a node's heartbeat. Return 0.0 to accept it, or None to refuse it.
 
-        The result becomes `Answer.silence`, the seconds since the last accepted heartbeat.
+        The result is sent as `Answer.silence`, the seconds since the voter last accepted a heartbeat from the node. For
+        a heartbeat that it accepts just now, that is zero.
 
         Args:
             known: the node's latest `Register` entry in the local replica, if any.

@@ -68,7 +68,7 @@ class LeasesService(StuckService):
     log: RaftConsensus
 
     async def renew(self, lease_question: lite.LeaseQuestion) -> lite.LeaseAnswer:
-        """Answer another node's heartbeat: support its lease, or refuse."""
+        """Accept or refuse another node's heartbeat, which renews its lease if a majority of the voters accepts."""
         self.check_name(node_id := _node_id(lease_question.node_id))
         return self._answer(lease_question, Renew(node_id, lease_question.incarnation))
 

@@ -64,7 +64,12 @@ _V = TypeVar("_V")
 
 @dataclass(frozen=True, slots=True)
 class Tick:
-    """The leader of `term` reports how much time has passed since its last tick."""
+    """The command that advances the cluster's clock, by which leases expire.
+
+    Attributes:
+        term: the Raft term of the leader that has written the command.
+        elapsed_ms: the milliseconds that have passed since that leader's last `Tick`.
+    """
 
     term: int
     elapsed_ms: int

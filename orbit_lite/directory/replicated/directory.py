@@ -122,7 +122,7 @@ class ReplicatedDirectory:
     the log; leases are measured by that time. `stop` tells the cluster that the node hosts no actors any more.
 
     Args:
-        log: the replicated log. It must pass its commands of the kind DIRECTORY to `machine`.
+        log: the replicated log. It must apply its committed commands of the kind DIRECTORY to `machine`.
         info: describes this node; None for a node that only reads the directory.
         incarnation: a number for this start of the node, larger than for all earlier starts.
         lease_duration: seconds for which the cluster trusts a node without hearing from it.
@@ -130,8 +130,9 @@ class ReplicatedDirectory:
         seeds: addresses of nodes that do not register, such as the nodes of Orbit-RS.
         expected_nodes: how many nodes start together. The first placements wait briefly for them.
         request_timeout: seconds for one request to the cluster.
+        grace: the seconds at the end of its lease that the node reserves for stopping its actors.
         on_lease_lost: called when this node must stop its actors. It gets the seconds that are left until other nodes
-            may run them. That is `grace`, or less if the call is late.
+            may run them. That is normally `grace`, but less if the callback runs late.
         witnesses: a function that sends a heartbeat to another member. If it is passed and `log` is a `RaftConsensus`,
             heartbeats renew the leases. The cluster then replaces a silent node after `failover_timeout` seconds.
     """
@@ -321,8 +322,12 @@ class ReplicatedDirectory:
     async def set_self(self, info: NodeInfo) -> None:
         """Register a new description of this node, and return when the cluster knows it. This also renews the lease.
 
-        Raises NodeSuperseded, OverloadedError when there are too many nodes, and what `RaftConsensus.propose` raises;
-        then the registration is retried in the background.
+        The errors of `RaftConsensus.propose` pass through. After an error, the registration is retried in the
+        background.
+
+        Raises:
+            NodeSuperseded: a newer process has taken over this node's id.
+            OverloadedError: the cluster has too many nodes.
         """
         await self._registration.set(info)
 
@@ -343,8 +348,9 @@ class ReplicatedDirectory:
     def lease_ends(self) -> float:
         """The loop time until which this node may run actors without a renewal of its lease.
 
-        The node's shards (its other event loops) run actors until this time, and may not hear of later changes. The
-        node may switch to a shorter lease meanwhile, so the time is early enough for that lease too.
+        The node's shards (its other event loops) are told this time. They run actors until then, even if the lease
+        changes, because they may not hear of the change. One such change is a switch to a shorter lease. So the result
+        may be earlier than the end of the present lease, to hold for a shorter lease too.
         """
         ends = self._registration.lease.ends
         if self._heartbeats is not None and len(self._log.get_cluster_nodes()) > 1:
@@ -354,11 +360,13 @@ class ReplicatedDirectory:
         return ends
 
     def _assured(self) -> float:
-        """Return the seconds for which a cluster's only member keeps its lease without a renewal; 0 for other nodes.
+        """Return for how many more seconds this node's lease certainly lasts, if the node is the cluster's only member.
 
-        Leases are measured by a clock in the log, which only the leader's `Tick` entries advance. The only member
-        writes all those entries itself, so its replica shows how much of its lease is left. The result is only half of
-        that time, because some ticks may be written but not applied yet.
+        Return 0 for a node that is not the only member.
+
+        Leases are measured by a clock in the log, which only the leader's `Tick` entries advance. A sole member is the
+        leader, and writes all those entries itself. So its replica shows how much of its lease is left. The result is
+        only half of that time, because some ticks may be written but not applied yet.
         """
         log, registration = self._log, self._registration
         is_raft = self._heartbeats is not None or isinstance(log, RaftConsensus)
@@ -371,7 +379,7 @@ class ReplicatedDirectory:
         return max(0, record.register.lease_ms - self.machine.age_of(record)) / 2000
 
     def epoch_of(self, reference: AddressableReference) -> int | None:
-        """Return the epoch under which this node may act in the actor's name now, or None if it may not."""
+        """Return the actor's epoch (the fencing token for its writes) if this node may run the actor now, else None."""
         placement = self.machine.actors.get(reference)
         info = self._registration.info
         if placement is None or info is None or placement.node_id != info.id or not self.has_lease:
@@ -402,9 +410,10 @@ class ReplicatedDirectory:
         return self._heartbeats.answer(request)
 
     def _note_stuck(self, node_id: NodeId, actors: Iterable[AddressableReference]) -> None:
-        """Record a node's report that methods of these actors block its event loop.
+        """Record a report from the node `node_id` that methods of these actors block its event loop.
 
-        While such reports keep coming, the actors do not move.
+        Those methods are still running there. So the actors are not placed on another node while such reports keep
+        coming.
         """
         if self._heartbeats is not None:
             self._heartbeats.note_stuck(node_id, actors)
@@ -483,7 +492,10 @@ class ReplicatedDirectory:
         return None if self._held and reference in self._held else placement.node_id
 
     def _next_home(self, reference: AddressableReference) -> NodeId | None:
-        """Return the node on which a new actor would be placed; None if the actor has a home, or must wait."""
+        """Choose a node for an actor that is not placed yet, without placing it there.
+
+        Return None if the actor already has a node, or if no node can be chosen at the moment.
+        """
         actors = self.machine.actors
         if not actors or reference in actors or reference in self._held or self.permit() is None or self._is_starting:
             return None
@@ -574,9 +586,10 @@ class ReplicatedDirectory:
         raise AddressableNotFound(str(reference))
 
     async def _carried(self, reference: AddressableReference) -> NodeId | None:
-        """Try to place the actor without a log entry of its own, and return the actor's node.
+        """Try to place the actor on a node by piggybacking on another log entry, and return the actor's node.
 
-        The placement is added to a log entry that it shares with other placements and writes.
+        That log entry is shared with other placements and with actors' state changes, which saves an entry for each
+        actor.
 
         Return None if the actor still has no node. The caller then sends a separate `Place` command, which either
         places the actor or tells why that is impossible.
@@ -697,9 +710,9 @@ def _unavailable(reference: AddressableReference, reason: object) -> PlacementUn
 
 
 def withholding(info: NodeInfo, types: Sequence[str]) -> NodeInfo:
-    """Return a node's description in which these actor types are listed as not ready instead of as hosted.
+    """Return a copy of a node's description in which these actor types are listed as "not ready" instead of "hosted".
 
-    Calls of such actors wait for the node if no other node hosts their type.
+    If no other node hosts such a type, calls to its actors wait for this node to become ready.
     """
     capabilities = info.capabilities
     hosted = tuple(name for name in capabilities.addressable_types if name not in types)

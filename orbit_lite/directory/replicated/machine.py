@@ -228,7 +228,7 @@ class DirectoryMachine:
             self._place(actor_from_text(actor), NodeId.parse(next(texts)))
 
     def _begin_anew(self, index: int) -> None:
-        """Forget all nodes and homes, because the log was restored for a new cluster.
+        """Forget all nodes and all placements of actors, because the log was restored from a backup into a new cluster.
 
         Args:
             index: the index of the log entry that records the restore.
@@ -395,9 +395,9 @@ def _written(actors: Mapping[AddressableReference, ActorPlacement], rest: Mappin
 def _slack(lease_ms: int) -> int:
     """Return the extra milliseconds that the directory adds to a lease of this length.
 
-    The cluster's clock advances in steps (`Tick` entries), so it may be one step behind when the lease begins. Without
-    the extra time, the lease could then end too early. While the lease lasts, no single step may be larger than the
-    extra time.
+    The cluster's clock advances in steps (`Tick` entries), so it may be up to one step behind when a lease begins. The
+    next step then includes time from before the lease began, and the lease would end too early. The extra time makes up
+    for that. This works only if no single step during the lease is larger than the extra time.
     """
     return min(LONGEST_TICK_MS, lease_ms // 4)
 

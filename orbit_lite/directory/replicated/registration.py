@@ -43,7 +43,7 @@ _PATIENCE = 5
 
 
 class NodeSuperseded(ClusterError):
-    """Another process was started later under this node's id: this one hosts nothing any more."""
+    """A newer process was started with this node's id, so this process hosts no actors any more."""
 
     code = Status.ABORTED
     orb_code = "ORB-1306"
@@ -217,13 +217,14 @@ class Registration:
         self.has_caught_up = True
 
     async def withdraw(self, info: NodeInfo) -> Register:
-        """End the current registration, and wait until none of its actors runs.
+        """Give up the node's lease, and wait until the node has certainly stopped running actors.
 
         Args:
-            info: the node's description for the returned entry, with the status STOPPED.
+            info: the node's description, with the status STOPPED. It becomes part of the result.
 
         Returns:
-            An entry that frees the actors of this registration and of all earlier registrations.
+            A log entry for the caller to propose. It lets other nodes take over the actors that this node has had, in
+                this registration and in all earlier ones.
         """
         self.lease.lose()
         self._revise()
@@ -233,10 +234,11 @@ class Registration:
         return goodbye
 
     async def _await_support(self) -> None:
-        """Wait briefly until a majority of the voters answers the heartbeats of a new registration.
+        """Before the node registers, wait briefly until a majority of the Raft voters has answered its heartbeats.
 
-        The node needs these answers to register a short lease, which heartbeats renew. Without them, it begins with
-        only its long lease, which it renews by writing to the log.
+        There are two kinds of lease: a short lease that heartbeats renew, and a long lease that log entries renew. The
+        node may register with the short lease only after a majority has answered. Otherwise it begins with only the
+        long lease.
         """
         if self._wanted < math.inf and not self._can_rely_on(self._wanted):
             self._is_supported.clear()

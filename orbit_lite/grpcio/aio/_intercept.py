@@ -20,11 +20,12 @@ from orbit_lite.rpc.method import Cardinality
 
 
 class _Intercepted:
-    """A call that passes through one interceptor.
+    """A client call that passes through one interceptor.
 
     Args:
-        intercept: the interceptor's method.
-        begin: starts the inner call, from details and a request.
+        intercept: the interceptor's method, such as `intercept_unary_unary`.
+        begin: the function that starts the underlying call when the interceptor calls its continuation. It takes a
+            `ClientCallDetails` and the request.
     """
 
     _inner: Any = None  # the last call that the interceptor has begun, or the one that it has returned
@@ -130,7 +131,10 @@ class _Reads(_Intercepted):
 
 
 class _Writes(_Intercepted):
-    """An intercepted call with a stream of requests. Interceptors get the written requests as an iterator."""
+    """An intercepted client call with a stream of requests.
+
+    If the program sends its requests by `write`, the interceptor gets them as an async iterator.
+    """
 
     def __init__(self, intercept: Any, begin: Any, details: Any, request: Any, loop: Any) -> None:
         self._has_iterator, self._is_written = request is not None, False

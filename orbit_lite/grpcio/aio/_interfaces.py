@@ -30,7 +30,7 @@ EOF: Any = _End.EOF
 
 
 class AioRpcError(_sync.RpcError):
-    """How a call has failed."""
+    """The error that a failed asyncio call raises. It has the call's status code, details and metadata."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class AioRpcError(_sync.RpcError):
 
 
 class BaseError(Exception):
-    """An error that is not the status of a call."""
+    """The base class of `UsageError`, `AbortError` and `InternalError`. A failed call raises `AioRpcError` instead."""
 
 
 class UsageError(BaseError):
@@ -81,7 +81,7 @@ class UsageError(BaseError):
 
 
 class AbortError(BaseError):
-    """Ends a handler that has called `abort`."""
+    """The exception that `context.abort()` raises in a server's handler, to end the handler."""
 
 
 class InternalError(BaseError):
@@ -91,11 +91,11 @@ class InternalError(BaseError):
 class ClientCallDetails(
     namedtuple("Fields", "method timeout metadata credentials wait_for_ready"), _sync.ClientCallDetails
 ):
-    """A call that is about to begin."""
+    """Describes a call that is about to begin to a client's interceptor: its method, timeout, metadata and options."""
 
 
 class RpcContext(_Subscriptable, metaclass=ABCMeta):
-    """The state of a call."""
+    """The methods for checking whether a call has ended, for cancelling it, and for reading its remaining time."""
 
     @abstractmethod
     def cancelled(self) -> bool: ...
@@ -284,7 +284,7 @@ class Channel(_Abstract):
 
 
 class Server(_Abstract):
-    """Serves calls."""
+    """The interface of an asyncio gRPC server."""
 
     @abstractmethod
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Any) -> None: ...
