@@ -44,9 +44,10 @@ class Commits:
 
     Attributes:
         is_alive: False once the activation has ended.
-        last: the latest commit, or None once it is durable.
-        undecided: a commit that the store may yet refuse, because it takes a key of a unique index.
-        observer: is notified of each commit.
+        last: the future of the latest commit, or None once that commit is durable.
+        undecided: the future of a commit that adds a key to a unique index, until the store has answered. The store
+            refuses such a commit if another actor has the same key.
+        observer: a listener that is notified of each commit, if any.
     """
 
     __slots__ = ("_activation", "_host", "_records", "_state", "is_alive", "last", "observer", "undecided")

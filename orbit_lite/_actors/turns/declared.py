@@ -33,7 +33,10 @@ _LONGEST_SAMPLE = 200
 
 
 class Misuse(BadState, TypeError):
-    """A feature of actors is used wrongly. The message says what to write, and reaches callers."""
+    """Raised if a program uses a feature of actors wrongly.
+
+    The message says what to write instead. It is also sent to the actor's caller.
+    """
 
 
 def key_of_position(position: int) -> bytes:
@@ -47,12 +50,12 @@ def position_of_key(key: bytes) -> int:
 
 
 def list_header(first: int, end: int) -> bytes:
-    """Return the header of a list."""
+    """Return the header (the saved metadata) of a durable list whose items are at `range(first, end)`."""
     return b'["list",%d,%d]' % (first, end)
 
 
 def positions_in(header: bytes) -> range:
-    """Return the positions of the list with this header."""
+    """Return the range of item positions that a durable list's header (its saved metadata) records."""
     return range(*map(int, header[:-1].split(b",")[1:])) if header else range(0)
 
 

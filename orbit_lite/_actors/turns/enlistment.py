@@ -15,13 +15,14 @@ from orbit_lite._actors.turns.writers import Turn
 
 
 class Enlistment:
-    """Tracks an actor's state during one attempt of a transaction that the actor's own turn has begun.
+    """Tracks an actor's state while a method of that actor runs a transaction.
 
-    It ends when the attempt's function has ended and the attempt's lock on the actor is released.
+    A transaction may need several attempts, and each attempt has its own `Enlistment`. The tracking ends once the
+    transaction's function has ended and the attempt has released its lock on the actor.
 
     Args:
-        turn: the turn that has begun the transaction.
-        run: the attempt.
+        turn: the turn of the method that has begun the transaction.
+        run: the attempt at the transaction.
         wound: aborts the attempt, unless its commit is already proposed.
     """
 
@@ -44,7 +45,10 @@ class Enlistment:
         self._used_outside = False
 
     def note_access(self, *, is_inside: bool) -> None:
-        """Note that code inside or outside the transaction is about to use the state."""
+        """Record that code is about to use the actor's state, and whether that code runs inside the transaction.
+
+        This lets the changes made inside the transaction be told from the changes made outside it.
+        """
         if not self._is_running:  # `transact` has raised, and the log has not decided yet
             self._used_outside = True
         if is_inside is not self._is_inside:
@@ -59,12 +63,12 @@ class Enlistment:
             self._used_outside |= not self._is_inside
 
     def leave(self) -> None:
-        """Note that the attempt's function has ended."""
+        """Record that the transaction's function has returned or raised in this attempt."""
         self._is_running = False
         self._end()
 
     def unlocked(self, *, is_committed: bool) -> None:
-        """Note that the attempt has released its lock on the actor."""
+        """Record that this attempt at the transaction has committed or aborted, and has unlocked the actor."""
         self._is_locked = False
         self._is_committed = is_committed
         self.turn.call.has_counted |= is_committed and self._counts

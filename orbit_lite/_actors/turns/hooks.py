@@ -34,12 +34,13 @@ class Observer(ABC):
 
     @abstractmethod
     def note(self, change: Change, commit: asyncio.Future[None] | None, deleted_rows: Changes) -> None:
-        """Receive a change before the activation builds on it.
+        """Receive a change that is being committed, before later calls of the actor can see it.
 
         Args:
-            change: the change that is committed.
+            change: the change.
             commit: a future that is done when the change is durable, or None if it is durable already.
-            deleted_rows: the rows that the turn had written when it deleted the state.
+            deleted_rows: if the turn has deleted the actor's state, the uncommitted changes to rows that this deletion
+                has discarded.
         """
 
     @abstractmethod

@@ -30,7 +30,10 @@ class Host:
     on_failed_read: Callable[[BaseException, float], None] = lambda _error, _began: None
 
     def admits_tasks(self) -> bool:
-        """Return whether the node may run the actor, and no transaction has locked it."""
+        """Return whether the actor's ownership and locks allow a background task to change the actor now.
+
+        They do if this node still has the exclusive right to run the actor, and no transaction has locked the actor.
+        """
         return self.mailbox.holder is None and self.is_exclusive()
 
     @property

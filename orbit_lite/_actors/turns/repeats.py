@@ -31,11 +31,11 @@ def is_chosen(call_id: str) -> bool:
 
 
 def method_note_id(call_id: str) -> str | None:
-    """Return the id of the stored entry that records which method a call has called, or None.
+    """Return the id of the stored entry that records the name of a call's method, or None if the call needs no entry.
 
-    The entry serves to detect a caller that reuses an id for another method. So the result is None unless the caller
-    has chosen the call's id or an idempotency key. With an idempotency key, the entry is the key reservation, which
-    also shows that the key is used.
+    The entry serves to detect a caller that reuses a call id for another method. That can happen only if the caller has
+    chosen the call's id or an idempotency key, so other calls need no entry. For a call with an idempotency key, the id
+    is that of the key reservation: the entry which shows that the key is used.
     """
     return METHOD_OF + call_id if is_chosen(call_id) else reservation_id(call_id)
 
@@ -53,7 +53,11 @@ class Repeats:
 
     @classmethod
     def of_new_actor(cls, call_id: str) -> Repeats:
-        """Return the `Repeats` for an actor that was never saved, and so has no answers for the sender of this call."""
+        """Create the `Repeats` for an actor that has never been saved, and is about to serve the call `call_id`.
+
+        Such an actor has no saved answers. So the result already knows, without a read from the store, that no call
+        from this call's sender has been answered.
+        """
         repeats = cls()
         note = repeats.missing_note(call_id)
         if note:
@@ -63,8 +67,8 @@ class Repeats:
     def is_new(self, call_id: str) -> bool:
         """Return True if it is certain, without a read from the store, that the actor has not answered this call yet.
 
-        Use it only for a call that is sent as a first attempt. Even such a call may be a duplicate, as when a proxy
-        sends a message twice.
+        Do not use it for a call that its sender has flagged as a retry. Calls without that flag need this check because
+        they can arrive twice too, as when a network proxy repeats a message.
         """
         if (parts := _NUMBERED(call_id)) is None:
             return call_id[0] == "@"  # only nodes make these, and they know their attempts
@@ -111,10 +115,12 @@ class Repeats:
     ) -> tuple[Mapping[str, str], Mapping[str, str]]:
         """Remember that a call is answered, and return the entries to store so that a repeat of it is recognised.
 
-        The entries are the answer itself, and notes such as the caller's highest call number or the method's name.
+        The entries are the answer itself, and notes such as the method's name or the highest sequence number among the
+        caller's answered calls.
 
         Returns:
-            Two mappings from id to text, for the fields `answers` and `repeated` of the `Change` that is committed.
+            Two mappings from an entry's id to its text, for the fields `answers` and `repeated` of the `Change` that is
+                committed. The entries in `repeated` are also loaded by later activations of the actor.
         """
         if not call.id:
             return {}, {}
@@ -129,7 +135,11 @@ class Repeats:
         return answers | notes, {}
 
     def add(self, call_id: str) -> dict[str, str]:
-        """Remember the id of an answered call. Return the entry that saves its caller's highest call number, if any."""
+        """Remember the id of an answered call, and return the entries to store along with the answer.
+
+        Callers number their calls. If the highest answered number of this caller is known, the result has one entry,
+        which saves the updated number. Otherwise the result is empty.
+        """
         self._recent.add(call_id)
         if (parts := _NUMBERED(call_id)) is None or (caller := parts[1]) not in self._highest:
             return {}

@@ -57,16 +57,18 @@ class Joined(Protocol):
 
 
 class Scope:
-    """A function or method that runs inside one attempt of a transaction, with the tasks that it starts.
+    """Tracks a function or method that runs inside a transaction, together with the tasks that it starts.
 
     Attributes:
-        run: the attempt.
-        id: the transaction's id, if the scope is the function of a transaction that has an id.
+        run: the current attempt at the transaction.
+        id: the transaction's id. It is set only in the scope of the transaction's own function, and only if the
+            transaction has an id.
         parent: for a nested transaction, the scope in which it began.
-        calls: how many calls that began in this scope are still open.
-        nested: how many nested transactions that began in this scope are still open.
+        calls: how many calls that began in this scope have not ended yet.
+        nested: how many nested transactions that began in this scope have not ended yet.
         has_nested: whether any nested transaction began in this scope.
-        is_released: the scope is that of a method which has returned, so its tasks have left the transaction.
+        is_released: whether the scope belongs to a method that has returned. Tasks that the method has left running are
+            then no longer a part of the transaction.
     """
 
     __slots__ = (
@@ -104,7 +106,11 @@ class Scope:
         return self.id == id or (self.parent is not None and self.parent.is_within(id))
 
     def end(self, *, has_returned: bool) -> None:
-        """Note the end of a transaction's function. If it leaves work in progress, the transaction cannot commit."""
+        """Record that a transaction's function has returned or raised.
+
+        If the function has returned while some of its calls or nested transactions are still running, the transaction
+        is made to fail.
+        """
         self._ending = "returned" if has_returned else "failed"
         if has_returned and (count := self.calls + self.nested):
             self.run.spoil(f"its function returned before {count} of its calls had: await all of them")
@@ -153,7 +159,10 @@ current_scope: contextvars.ContextVar[Scope | None] = contextvars.ContextVar("or
 
 
 def scope_of(owner: object) -> Scope | None:
-    """Return the transaction scope that the running code's calls through this node or client belong to, or None."""
+    """Return the scope of the transaction in which the running code makes its calls through `owner`, or None.
+
+    `owner` is a node or a client. Transactions that belong to other nodes or clients are ignored.
+    """
     scope = current_scope.get()
     while scope is not None and not scope.is_released:
         if scope.run.owner is owner:

@@ -24,7 +24,7 @@ class StateAttribute(StateSlot):
 
     @classmethod
     def of(cls, actor: type) -> StateAttribute:
-        """Return the attribute of an actor class, and install it if the class has none yet."""
+        """Return the descriptor for `state` in an actor class. Install it first if the class has none yet."""
         attribute = next((vars(base)["state"] for base in actor.__mro__ if "state" in vars(base)), ABSENT)
         if not isinstance(attribute, cls):
             actor.state = attribute = cls(attribute)  # type: ignore[attr-defined]  # the class is the user's

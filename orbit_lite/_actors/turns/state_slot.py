@@ -36,7 +36,7 @@ class StateSlot:
             return default
 
     def set(self, instance: Any, state: Any) -> None:
-        """Give the instance a state."""
+        """Set the `state` attribute of an actor instance."""
         if self._is_in_dict:
             instance.__dict__["state"] = state
         else:

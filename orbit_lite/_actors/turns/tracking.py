@@ -85,7 +85,11 @@ class Tracked:
 
 
 class Live:
-    """The row values that running turns use, one for each row. A change to such a value is saved to its row."""
+    """Tracks the values of durable collections that running turns have read or written.
+
+    Each row of a collection is represented by one Python object. If the program changes that object in place, the
+    change is saved to the row.
+    """
 
     __slots__ = ("_has_new", "_room", "_snapshot", "values")
 
@@ -140,12 +144,12 @@ class Live:
             self.values = {row: tracked for row, tracked in self.values.items() if _used_parts(tracked)}
 
     def forget(self, space: str, change: SpaceChange, dropped: range) -> None:
-        """Stop tracking the values that a change replaces or deletes.
+        """Stop tracking the values that a change to a collection replaces or deletes.
 
         Args:
-            space: the saved name of the collection.
+            space: the name under which the collection is saved.
             change: the change to its rows.
-            dropped: the list positions that the change deletes by raising the floor.
+            dropped: the positions of the items that the change removes from the front of a list.
         """
         _forget(self.values, space, change, dropped)
 

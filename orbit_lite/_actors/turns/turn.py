@@ -49,10 +49,10 @@ class DurableTurn:
     """Runs the methods and hooks of one activation as turns, and commits their changes and answers.
 
     Args:
-        state: the instance's state, as the claim has found it.
+        state: the actor's state, as it was loaded from the store when the activation began.
         methods: the methods of the actor's type, by name.
-        records: the store that takes the commits.
-        guards: the checks by which higher layers forbid some uses of the state.
+        records: the store to which the commits are sent.
+        guards: callbacks with which higher layers, such as workflows, can forbid some uses of the state.
     """
 
     __slots__ = ("_activation", "_methods", "_repeats", "_state", "turns")
@@ -97,9 +97,10 @@ class DurableTurn:
         return self.run(call, method, begin())
 
     def _is_new(self, call: ActorCall, method: Method) -> bool:
-        """Return whether a call may run at once, without a check whether the store has an answer to it already.
+        """Return whether a call may run without first looking in the store for an answer to an earlier attempt.
 
-        That holds for a first attempt, if its method only reads or if the actor has certainly not answered its id.
+        The call must be a first attempt, and not a retry. In addition, either its method must be read-only, or it must
+        be certain that the actor has not answered a call with this id.
         """
         is_first = not call.attempt and call.id not in self._activation.repeated
         return is_first and (method.is_read_only or self._repeats.is_new(call.id))
@@ -136,7 +137,7 @@ class DurableTurn:
     def within_turn(self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object]) -> Awaitable[object]:
         """Run a call that has an idempotency key inside the running turn, instead of giving it a separate turn.
 
-        The call must be the last thing that the turn does. Its answer is saved together with the turn's changes. This
+        The turn must do nothing else after this call. The call's answer is saved together with the turn's changes. This
         also works if the turn is a part of a transaction.
         """
         return work if method.is_read_only else self._perform_once(call, method, work, is_inner=True)
@@ -149,7 +150,10 @@ class DurableTurn:
     async def _perform_once(
         self, call: ActorCall, method: Method, work: Coroutine[Any, Any, object], *, is_inner: bool = False
     ) -> object:
-        """Return or raise the saved answer if an earlier attempt of the call has taken effect, or else run the call."""
+        """Run a call, unless the store has the answer to an earlier attempt at it.
+
+        If there is such an answer, return the saved result or raise the saved error instead.
+        """
         with closing(work):
             answer, method_note = await self._recall(call, method)
             if answer is None:
@@ -289,10 +293,10 @@ class DurableTurn:
         return error
 
     def save_leftovers(self) -> bool:
-        """Commit the unsaved changes of background tasks, and return whether the actor is completely saved.
+        """Start to commit the unsaved changes of background tasks, and return whether the actor is completely saved.
 
-        It is if it has a saved record and no commit is in flight. Then `deactivate` is needed only to run
-        `on_deactivate`.
+        The result is True if the actor has a saved record and no commit is in flight. In that case the caller needs to
+        call `deactivate` only if the actor has an `on_deactivate` hook.
         """
         self._state.codec.drop_snapshot()
         self.turns.background.save()
@@ -421,10 +425,12 @@ class DurableTurn:
             self.turns.commit_turn(self._change(call, answer))
 
     def _prepared(self, turn: Turn, change: Change) -> Change:
-        """Return the change that saves a turn's changes as prepared, for a two-phase commit.
+        """Convert a turn's change for the prepare phase of a two-phase commit, and return the converted change.
+
+        Committing the result saves the turn's effects without making them visible yet.
 
         Raises:
-            InvocationFailed: the changes cannot be prepared. They are rolled back.
+            InvocationFailed: the turn's changes cannot be prepared. They are rolled back.
         """
         activation = self._activation
         before = self._activation.saved or b""
@@ -449,7 +455,10 @@ class DurableTurn:
 
 
 def _is_always_kept(call: ActorCall) -> bool:
-    """Return whether a call's answer is saved even if it has failed, or has changed nothing."""
+    """Return whether a call's answer must be saved even if the call has failed, or has changed nothing.
+
+    That holds for a retried call, and for a call whose id the caller has chosen.
+    """
     return bool(call.id and (call.attempt or is_chosen(call.id)))
 
 

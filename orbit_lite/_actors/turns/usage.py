@@ -23,12 +23,12 @@ _log = logging.getLogger("orbit_lite.actors")
 class Writes:
     """A node in a linked list that logs one task's writes to a durable dict.
 
-    A loop over the dict reads the list, to detect that the loop's body has added a key which the loop would reach. Each
-    loop refers only to the first node that it has not read, so older nodes are freed.
+    Code that iterates over the dict reads this log, to detect that the loop's body has added a key which the iteration
+    would reach later. Each iterator refers only to the oldest node that it has not read yet, so older nodes are freed.
 
     Attributes:
-        before: for each written key, what the write buffer had for it before the write. It is empty in the last node,
-            which stands for the next write.
+        before: the keys of this write, each with its entry in the write buffer before the write. The last node is a
+            placeholder for the next write, so its dict is empty.
         next: the node of the following write.
     """
 

@@ -56,7 +56,11 @@ class WorkingRows:
     # ------------------------------------------------------------ values. The caller holds the buffer's lock.
 
     def live(self, reader: object) -> Live:
-        """Return the values tracked for a read-only turn, or for the turns that may write if `reader` is None."""
+        """Return the set of collection values that are tracked for a turn, and create the set on first use.
+
+        Each read-only turn has its own set, and passes itself as `reader`. Code that may write shares one set, and
+        passes None.
+        """
         if reader not in self._live:
             self._live[reader] = Live()
         return self._live[reader]
@@ -68,7 +72,10 @@ class WorkingRows:
         live.add(tracked)
 
     def keep(self, tracked: Tracked) -> None:
-        """Watch a row's value that was read by a task which may not change the actor. A change to it is an error."""
+        """Watch a collection's value that a task has read although the task is not allowed to change the actor.
+
+        If the value is later changed in place, the change is not saved, and is reported as an error.
+        """
         if self._kept.is_crowded:
             self._sweep()
         self._kept.add([tracked] if tracked.can_change else [])
@@ -121,9 +128,10 @@ class WorkingRows:
     # ------------------------------------------------------------ turns
 
     def begin(self) -> None:
-        """Note that a turn (a run of a method) begins.
+        """Record that a turn (one execution of an actor's method) begins.
 
-        From now on, a change to a row value that an earlier turn has read or written is blamed on this turn.
+        Values of collections that earlier turns have read or written must not be changed in place any more. If such a
+        change is found from now on, it counts as a mistake of this turn.
         """
         with self.buffer.lock:
             self.unawaited.clear()
@@ -156,7 +164,14 @@ class WorkingRows:
                     _refuse_change(tracked)
 
     def end(self, reader: object, *, has_failed: bool) -> None:
-        """Note that a turn has ended, or that what it did is rolled back."""
+        """Record that a turn has ended or was rolled back. Later changes to its collection values are not saved.
+
+        The values stay watched, so that a later change in place can be reported.
+
+        Args:
+            reader: the turn if it is read-only, or else None.
+            has_failed: whether the turn's changes were rolled back.
+        """
         with self.buffer.lock:
             if has_failed and reader in self._live:
                 for tracked in self._live[reader].values.values():
@@ -187,7 +202,10 @@ class WorkingRows:
                 self._sweep()
 
     def close(self) -> None:
-        """Compare all values of ended turns a last time and log their changes, because the activation ends."""
+        """Check for the last time whether collection values were changed in place after their turns had ended.
+
+        Such a change is not saved, so it is logged as an error. Call this when the activation ends.
+        """
         with self.buffer.lock:
             self._sweep(is_last=True)
 

@@ -29,9 +29,9 @@ class Savepoint(NamedTuple):
 
     Attributes:
         state: the encoded state, or None if it is deleted.
-        recorded: how many times a call has been scheduled or cancelled so far.
-        rows: the uncommitted changes to the rows of collections. With None, a rollback keeps only the changes of
-            earlier calls that have succeeded.
+        recorded: how many operations on scheduled calls (scheduling or cancelling) were recorded up to the snapshot.
+        rows: the uncommitted changes to the rows of collections. If it is None, a rollback discards all of the running
+            method's changes to rows, and keeps only those of earlier, successful calls.
     """
 
     state: bytes | None
@@ -148,7 +148,10 @@ class WorkingState:
         return now is None or now.state != self.activation.state or self.activation.has_written()
 
     def clear(self) -> None:
-        """Give the instance a default state after a deletion, for `on_deactivate` or the transaction's next call."""
+        """Set the instance's `state` to its default value after the actor has deleted its state.
+
+        Code may still run on the instance and need a state: `on_deactivate`, or the next call of the same transaction.
+        """
         blank = self._type.new()
         self._attribute.set(self.host.instance, blank)
         self._blank = self.bytes_of(blank)

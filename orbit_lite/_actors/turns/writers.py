@@ -157,7 +157,10 @@ class Turns:
             await self.change()
 
     async def change(self) -> None:
-        """Wait until a turn ends, or until a transaction that a turn has begun starts or stops using the actor."""
+        """Wait for the next event that may change who is allowed to write to the actor.
+
+        Either a turn ends, or a transaction that one of the actor's methods has begun starts or stops using the actor.
+        """
         waiting = self.host.loop.create_future()
         self._waiting.append(waiting)
         await waiting
@@ -180,8 +183,8 @@ class Turns:
     def commit_turn(self, change: Change) -> None:
         """Start to commit a turn's change.
 
-        If the change adds a key to a unique index, the store may refuse it. The caller must then await
-        `commits.undecided` before it ends the turn.
+        If the change adds a key to a unique index, the store may refuse the commit. So for such a change, the caller
+        must await `commits.undecided`, the store's answer, before it ends the turn.
         """
         if change.index_keys and any(key.is_unique or key.is_reserved for key in change.index_keys):
             self.commits.try_out(change, self.running, self.decide)
@@ -240,8 +243,9 @@ class Turns:
     def admit(self, *, is_deleting: bool = False) -> bool:
         """Return whether the running code may change the actor now.
 
-        True means that a turn, a transaction or the commit for background tasks will cover the change. So the change is
-        either saved, or undone together with the work that has failed.
+        True means that the change will become a part of a turn, of a transaction, or of the commit that saves the
+        changes of background tasks. So the change is either saved, or undone together with the rest of that work if the
+        work fails.
         """
         turn = current_turn.get()
         if turn is None or turn.turns is not self:  # such as a thread of an executor, which has no context

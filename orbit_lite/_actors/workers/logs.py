@@ -62,9 +62,11 @@ class Forwarder(logging.Handler):
         self._send = send
 
     def take_over(self) -> None:
-        """Make this the worker's only log handler, and remove the filters that imported modules have set up.
+        """Make this the worker process's only log handler, and remove the filters of all its loggers.
 
-        The node has imported the same modules, so each line would otherwise be written twice.
+        Modules may set up handlers and filters when they are imported. The node has imported the same modules, and
+        applies their handlers to the records that this handler sends it. If the worker kept its handlers too, each line
+        would be written twice.
         """
         for logger in _loggers():
             logger.handlers.clear()

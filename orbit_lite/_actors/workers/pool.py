@@ -139,14 +139,17 @@ class Workers:
 
 
 class WorkerCall:
-    """One call of a function in a worker process. The constructor raises CannotTravel if it cannot be pickled.
+    """One call of a function in a worker process.
+
+    The constructor raises CannotTravel if the function or an argument cannot be pickled.
 
     Args:
         name: the function's name, for messages.
         call: the function and its arguments.
-        step_key: what `step_key()` returns in the worker.
-        on_key_read: is called as soon as the function has read the step's key.
-        is_accepted: the function belongs to a step or a scheduled call.
+        step_key: the idempotency key that `step_key()` returns in the worker.
+        on_key_read: is called as soon as the function has called `step_key()`.
+        is_accepted: whether the function runs for work that the cluster has already accepted: a workflow's step or a
+            scheduled call.
     """
 
     def __init__(

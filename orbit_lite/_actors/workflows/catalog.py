@@ -47,7 +47,8 @@ class Schedule:
         """Create the schedule that `@workflow(every=…, zone=…)` declares. Raises ConfigurationError if it is invalid.
 
         Args:
-            key: the kind of key that the actor's class takes. It decides the key of the actor that gets the runs.
+            key: the type of key that actors of the workflow's class have. All runs of the schedule take place on one
+                actor, which has a fixed key of this type.
         """
         actor = AddressableReference.of(method.owner, _KEYS.get(key, "schedule"))
         try:

@@ -32,7 +32,9 @@ class RunDeadlockDetector(DeadlockDetector):
     is_delayed: Callable[[str, Trail, bool], Awaitable[bool]]
 
     async def offer_slots(self, call: ActorCall, actor: AddressableReference, run: str) -> None:
-        """Lend a run's queue slots to every run for which its step's call waits, directly or not. Raises OrbitError.
+        """Lend a run's queue slots to the other runs for which one of its steps is waiting. Raises OrbitError.
+
+        The step has called an actor. That call may wait for other runs, directly or through further calls.
 
         Args:
             call: the call that the step has made.
@@ -70,7 +72,7 @@ class RunDeadlockDetector(DeadlockDetector):
         return not call.awaited and super().waits_here(call)
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a call waits on another node, or waits for a run that load delays.
+        """Return whether a call is only waiting: on another node, or for a workflow run that is slow because of load.
 
         Args:
             seconds: how long the call has waited so far.

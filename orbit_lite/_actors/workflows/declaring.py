@@ -139,7 +139,8 @@ def keep_of(method: Method | None) -> float:
 def workflow_calls(owner: str, methods: Mapping[str, Method]) -> Iterator[Method]:
     """Yield the system methods, such as `fulfil$start`, that a durable actor type gets for its workflows.
 
-    A type without workflows still gets WORKFLOW, since its actors may have runs from an older version of the class.
+    Every type also gets the method WORKFLOW, which receives the workflow engine's internal messages. Even a type
+    without workflows needs that method, since its actors may have runs from an older version of the class.
     """
     yield Method(owner, WORKFLOW, _serve, "operation, *arguments", 1, math.inf)
     for name, method in methods.items():

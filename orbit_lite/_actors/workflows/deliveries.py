@@ -22,7 +22,10 @@ _SHORT: Final = frozenset({"recover", "child", "children", "signal", "inbox", "c
 
 
 def is_paused_run(call: SavedCall) -> bool:
-    """Return whether a scheduled call stands for a paused run. Such a call is parked instead of being attempted."""
+    """Return whether a scheduled call only serves to list a workflow run as paused.
+
+    Such a call has no due time, so it stays saved and is not delivered.
+    """
     return call.method == WORKFLOW and not call.due_ms
 
 

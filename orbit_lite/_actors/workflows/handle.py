@@ -63,10 +63,11 @@ _MAX_REPEATS: Final = 4
 
 
 def start_id(call_id: str, method: str, run_id: str | None, arguments: str) -> str:
-    """Return the id for a call that starts a run under an idempotency key.
+    """Return the call id for starting a run with an idempotency key.
 
     Args:
-        call_id: any `keyed_id` of that idempotency key. Only its prefix is used, which stands for the key.
+        call_id: any call id that `keyed_id` has made from the same idempotency key. Only the part before the colon is
+            used, which is a hash of the key.
         method: the workflow's name.
         arguments: the run's arguments, as JSON.
     """

@@ -50,10 +50,12 @@ def as_written(call: LaterCall) -> LaterCall:
 
 
 def with_key(once: str, method: str, arguments: str) -> str:
-    """Wrap a call with an idempotency key, and return the wrapper's JSON arguments. `without_key` unwraps it.
+    """Return the JSON arguments of a system call that makes another call at most once for an idempotency key.
+
+    The system call wraps the call of `method` with `arguments`. `without_key` unwraps it again.
 
     Args:
-        once: the call id that stands for the idempotency key.
+        once: the call id that `keyed_id` has derived from the idempotency key.
     """
     values = parse_arguments(arguments)
     if names_of(values):

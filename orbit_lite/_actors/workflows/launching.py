@@ -36,7 +36,7 @@ class Launch:
     arguments: str
 
     async def save(self) -> str:
-        """Create the run, unless it exists, and return its id."""
+        """Create the requested workflow run unless it exists already, and return the run's id."""
         target = self.target
         own_runs = target.own_runs()
         if own_runs is None:
@@ -84,7 +84,10 @@ def _takes_keyword(workflow: Method, name: str, argument_count: int) -> bool:
 
 
 def start_options(run_id: object, *, after: Duration | datetime | None = None, rerun: object = False) -> Placement:
-    """Check the options `after` and `rerun` of `launch`, and return them in their JSON form. Raises OrbitError."""
+    """Validate the options `after` and `rerun` of a `launch` call, and return them as a dict that can be sent as JSON.
+
+    Raises OrbitError if an option is invalid.
+    """
     placement = Placement()
     if isinstance(after, datetime):
         if after.utcoffset() is None:

@@ -68,8 +68,9 @@ def parse_run_id(run_id: object) -> str:
 def start_arguments(run_id: str | None, arguments: str, placement: Placement | None, *, waits: bool) -> tuple[Any, ...]:
     """Encode a request to start a run as the arguments of the system method `<workflow>$start`.
 
-    The third argument is either `waits` or the placement, which holds launch options such as the queue key. Release
-    0.2.0 knows no placements, and takes one for `waits=True`. That only makes it wait a moment for the run's end.
+    `placement` holds launch options, such as the queue key. If there are any, they are usually sent as the third
+    argument, in place of `waits`. Release 0.2.0 knows no such options, and reads them as `waits=True`. That is
+    harmless: its node only waits a moment for the run's end before it answers.
     """
     if placement and placement.keys() & {"after", "at", "rerun"}:
         return run_id, arguments, False, placement  # release 0.4.0 must refuse these options, and not ignore them
@@ -120,7 +121,7 @@ class StartChild:
 
     Attributes:
         retry: how to retry the child; None for a start.
-        key: the call id for the start's idempotency key, or "" if there is none.
+        key: if the child is started with an idempotency key, the call id that is derived from that key; otherwise "".
     """
 
     method: str
@@ -156,10 +157,12 @@ class Stop(NamedTuple):
 
     Attributes:
         is_repeat: whether the sender has made this request before, and now only waits for its effect.
-        child: describes the run if the request comes from its parent run; otherwise None.
-        passed: if the request was saved while a step had locked the actor, that step's key; otherwise "".
-        came: when the request reached the run's actor, or 0 if unknown. If the request comes from a parent run, it is
-            the time at which the event that caused it reached the parent.
+        child: if the request comes from the run's parent, what is needed to save a run that has not started yet as
+            cancelled; otherwise None.
+        passed: if the request was saved while one of the run's steps occupied the actor, that step's `step_key()`;
+            otherwise "".
+        came: when the request reached the run's actor, or 0 if unknown. If a parent run stops its child, it is instead
+            the time at which the parent got the cause, such as its own cancellation.
     """
 
     run_id: str
@@ -174,7 +177,8 @@ def stop_child_arguments(child: ChildRun, parent: Parent, action: Action, argume
     """Encode a parent's request to cancel or terminate a child run, as the arguments of the system method WORKFLOW.
 
     Args:
-        came: when the cause of the stop reached the parent. It must be 0 while any member runs release 0.2.0.
+        came: when the parent got the event that makes it stop the child, such as its own cancellation. It must be 0
+            while any node of the cluster runs release 0.2.0.
     """
     how = True if action is Action.CANCEL else "terminate"
     form: list[Json] = ["child", child.method, child.id, arguments, [*parent], how]
@@ -210,10 +214,12 @@ class FromChild:
 
 @dataclass(slots=True)
 class Due:
-    """The message that a run's scheduled call has fallen due, to wake, recover or expire the run.
+    """The message that a run's scheduled call delivers when it falls due.
+
+    Depending on its status, the run is then woken, restarted after a crash, or deleted because it has expired.
 
     Attributes:
-        is_recovery: whether the call was scheduled while the run was running.
+        is_recovery: whether the call was scheduled while the run was running, to restart the run if it is lost.
     """
 
     run_id: str
@@ -280,10 +286,10 @@ def parse_receipt(text: str) -> StepRow:
 
 @dataclass(slots=True)
 class WriteStep:
-    """A request to write a step's row, as the last call of the step's transaction.
+    """A request that a step's transaction sends to the run's actor as its last call, to write the step's row.
 
     Attributes:
-        token: the key in `RunHost.step_writers` of the function that writes the row.
+        token: identifies the function that writes the row. It is a key of the dict `RunHost.step_writers`.
     """
 
     token: str
@@ -291,10 +297,10 @@ class WriteStep:
 
 @dataclass(slots=True)
 class CallOnce:
-    """A request to call a method at most once for an idempotency key. Steps and scheduled calls send it.
+    """A request to call a method at most once for an idempotency key. Steps and scheduled calls send this request.
 
     Attributes:
-        key: the call id that stands for the idempotency key; see `keyed_id`.
+        key: the call id that `keyed_id` has derived from the idempotency key.
     """
 
     key: str
@@ -390,8 +396,8 @@ def parse(arguments: Sequence[Any]) -> Message:
 
 
 def cannot_do(operation: object) -> InvocationFailed:
-    """Return the error for an operation that this activation does not support.
+    """Return the error for a workflow request whose operation the receiving actor does not support.
 
-    Senders look for the words of its message, so the message must not change.
+    The request's sender recognises this error by the text of its message, so that text must not change.
     """
     return InvocationFailed.because(f"this activation cannot do {quote(repr(operation))}")

@@ -52,9 +52,9 @@ class MissingTypes:
         return sorted(name for name in types if not self.is_hosted(name))
 
     async def problem_of_queue(self, records: Records, queue: str) -> str:
-        """Return why a queue's runs wait, if a run of a type that no node hosts holds a slot; or else "".
+        """Return a message for operators if a stuck run holds a slot of a queue, and "" otherwise.
 
-        Raises OrbitError if the queue cannot be read.
+        A run counts as stuck here if no node hosts its actor's type. Raises OrbitError if the queue cannot be read.
         """
         now = asyncio.get_running_loop().time
         holders = self._holders[queue]

@@ -89,9 +89,10 @@ class _Requested(Pending[Any]):
 
     @property
     def _orbit_serial(self) -> int:
-        """The request's serial number, by which the loop names the task that `asyncio.as_completed` starts for it.
+        """The serial number of the step, sleep or wait that this awaitable stands for.
 
-        The name has an underscore because this class refuses access to public attributes.
+        If `asyncio.as_completed` starts a task for the awaitable, the workflow's event loop names the task by this
+        number. The property's name begins with an underscore because this class refuses access to public attributes.
         """
         return self._request.serial
 
@@ -402,9 +403,10 @@ def _describe(
 
 
 def _held_by(instance: object) -> dict[int, object]:
-    """Return an actor instance and its attributes' values, by `id()`. A step must neither copy nor compare them.
+    """Return the objects that must not be treated as a step's data: the actor instance and its attributes' values.
 
-    Otherwise an attribute that is a dataclass, as a client or a fake client may be, would be treated as plain data.
+    The result is a dict by `id()`. A step's data are copied for each attempt, and compared in a replay. Without this
+    exception, that would also happen to an attribute that is a dataclass, such as an API client or a test's fake.
     """
     attributes = list(getattr(instance, "__dict__", {}).values())
     return {id(value): value for value in (instance, *attributes)}
@@ -432,7 +434,7 @@ async def launch(
 
 
 def _launch_in(args: Sequence[Any], keywords: dict[str, Any]) -> Launch:
-    """Return the run that `step(name, self.context.launch, *args, **keywords)` asks for."""
+    """Convert the arguments of `step(name, self.context.launch, *args, **keywords)` to a request to start a run."""
     run_id = keywords.pop("id", None)
     queue_key = keywords.pop("queue_key")
     priority = keywords.pop("priority")
@@ -497,7 +499,7 @@ def child_job(context: Any, target: Target, args: Sequence[Any], keywords: dict[
 
 
 class _Refusal(enum.Enum):
-    """Why an actor has not taken a step's call with an idempotency key."""
+    """The reason why an actor has refused a call that a step has sent with an idempotency key."""
 
     #: The actor has not refused: its method has failed.
     NONE = enum.auto()
@@ -526,8 +528,9 @@ def _refusal_in(error: InvocationFailed) -> _Refusal:
 class _StepCaller:
     """Wraps the node or client through which a step calls an actor, and changes that call in two ways.
 
-    A call without a timeout gets a timeout that is longer than the step may take. And a call with an idempotency key is
-    wrapped in the system operation "once", which also works inside the step's transaction.
+    If the call has no timeout, it gets one that is longer than a step is allowed to run. If the call has an idempotency
+    key, it is sent inside a system call, the operation "once". In that form the key also works inside the step's
+    transaction.
     """
 
     caller: ActorCaller

@@ -43,7 +43,7 @@ _MAX_END_SIGNAL: Final = LARGEST_RUN_VALUE + 90_000
 
 
 def start_child(host: RunWriter, run: RunRow, child: ChildRun, arguments: str, retry: Retry | None) -> None:
-    """Schedule the call that starts or retries a child, in a turn."""
+    """Schedule the call that starts or retries a child run. Call this in a turn of the parent run's actor."""
     call = start_child_arguments(child, _as_parent(host, run, child), arguments, retry)
     host.schedule(child.call_name, host.now(), *call, to=child.reference)
 
@@ -116,7 +116,9 @@ def tell_parents(host: RunWriter, run: RunRow, parents: Sequence[Parent]) -> Non
 def end_signal(name: str, parent_id: str, view: RunView) -> Signal:
     """Return the signal that tells a parent run of its child's end.
 
-    The value is the child's view as JSON. A result that is too large to escape as a JSON string is appended unescaped.
+    The signal's value is `view`, the child's final status and result, as JSON. The result is itself a JSON text, so
+    nesting it needs escapes. If that would make the value too large, the view is encoded with an empty result, and the
+    result's text is appended after it.
     """
     text = json.dumps(view)
     if len(text) > _MAX_END_SIGNAL:
@@ -139,13 +141,13 @@ def view_in(value: str) -> RunView:
 
 
 class ChildReport(NamedTuple):
-    """What a parent run has found out about a child by reading the store.
+    """What a parent run has found out about a child run by reading the store.
 
     Attributes:
-        problem: why the child makes no progress, for people; empty if it does.
+        problem: a human-readable reason why the child makes no progress; empty if no problem was found.
         end: the child's row, if the child has ended.
-        is_stale: the child's start keeps failing.
-        is_gone: the child was started, but has no row.
+        is_stale: whether the scheduled call that starts the child keeps failing.
+        is_gone: whether the child was started but its row no longer exists, as after a deletion or expiry.
     """
 
     problem: str = ""
@@ -177,7 +179,10 @@ async def check_children(host: RunHost, queueing: Queueing, children: Sequence[C
 
 
 async def _report(host: RunHost, queueing: Queueing, child: ChildRun, run: RunRow | None) -> ChildReport:
-    """Return a `ChildReport` on a child run whose start was delivered. `run` is its row, or None if that is gone."""
+    """Return a `ChildReport` on a child run, once the scheduled call that starts the child has been delivered.
+
+    `run` is the child's saved row, or None if the store has no such row.
+    """
     if run is None and child.is_claim:  # the call has ended just now
         return ChildReport()
     if run is None:

@@ -40,11 +40,14 @@ class _Waits:
 
 
 class Contention:
-    """Logs a warning when runs keep waiting behind a method step that occupies one active actor.
+    """Logs a warning when workflow runs often have to wait because a step occupies their actor.
+
+    This concerns steps that are methods of the actor, since those run one at a time.
 
     Args:
         actor: the actor.
-        reported: the actor types and methods that have had their warning. All actors share this set.
+        reported: the pairs of actor type and method name for which a warning has been logged. All actors share this
+            set.
     """
 
     def __init__(self, actor: AddressableReference, reported: set[tuple[str, str]]) -> None:
@@ -53,7 +56,13 @@ class Contention:
         self._waits: dict[str, _Waits] = {}
 
     def note(self, step: str, method: str, *, began: float, ended: float, waiting: int) -> None:
-        """Record that a step has occupied the actor from `began` to `ended`, while `waiting` others were waiting."""
+        """Record that a step has occupied the actor from the time `began` to `ended`, and warn if that is a bottleneck.
+
+        Args:
+            step: the step's name.
+            method: the name of the actor's method that the step has run.
+            waiting: how many other steps and launches have waited for the actor meanwhile.
+        """
         if not waiting or (self._actor.addressable_type, method) in self._reported:
             return
         waits = self._waits.get(method)

@@ -229,9 +229,10 @@ class KeptEffects:
         self._lease_lost_at = -math.inf
 
     def has(self, cell: Cell, run_id: str | None = None) -> bool:
-        """Return whether this node keeps an actor because step functions or outcomes await a run's next execution.
+        """Return whether an actor must stay on this node, because an ended execution of a run has left work behind.
 
-        With `run_id`, only the steps of that run count.
+        That work is a step function that still runs, or a step's unsaved outcome. The run's next execution will take it
+        over. With `run_id`, only the steps of that run count.
         """
         kept = self._by_actor.get(cell.reference) if self._by_actor else None
         if kept is None or kept.keeper is None or kept.cell is not cell:
@@ -239,7 +240,10 @@ class KeptEffects:
         return (run_id is None or run_id in kept.by_run) and cell.is_exclusive()
 
     def of_run(self, actor: AddressableReference, run_id: str) -> dict[AttemptKey, Effect]:
-        """Return a run's kept effects by their attempt keys, without removing them."""
+        """Return the step functions and outcomes that a run's ended executions have left in this process.
+
+        Each key of the result identifies one attempt at a step. Unlike `take`, this removes nothing.
+        """
         kept = self._by_actor.get(actor)
         return {} if kept is None else kept.by_run.get(run_id, {})
 
@@ -254,8 +258,9 @@ class KeptEffects:
     def has_lost_lease(self, actor: AddressableReference, run_id: str) -> bool:
         """Return whether a run's last execution may have ended because this node lost its lease.
 
-        That is assumed in two cases. Either a lost lease has ended any execution here a short time ago. Or a step
-        function of this run is still stored here, and the node has lost its lease since that function was called.
+        That is assumed in two cases. In the first, the loss of the lease has recently ended an execution on this node,
+        even that of another run. In the second, this object still holds a step function of this run, and the node has
+        lost its lease since that function was called.
         """
         is_recent = asyncio.get_running_loop().time() - self._lease_lost_at < AFTERMATH
         return is_recent or any(effect.has_lost_lease for effect in self.of_run(actor, run_id).values())
@@ -352,9 +357,10 @@ class KeptEffects:
                 self.take(actor, effect.run_id)
 
     def drop(self, actor: AddressableReference, run_id: str) -> None:
-        """Cancel and forget all step functions and outcomes that a run's ended executions have left here.
+        """Discard the work that a run's ended executions have left in this process.
 
-        Call this when the run will not continue.
+        Step functions that still run are cancelled, and unsaved outcomes are forgotten. Call this when the run will not
+        continue.
         """
         for effect in self.take(actor, run_id).values():
             effect.cancel()
@@ -365,5 +371,9 @@ class KeptEffects:
             self.drop(actor, run_id)
 
     def close(self) -> None:
-        """Make `keep` refuse further step functions. Those that are kept already are cut off when the drain ends."""
+        """Make `keep` refuse further step functions.
+
+        The functions that it has accepted already go on. They are cancelled if they still run when the node's drain
+        ends.
+        """
         self._is_closed = True

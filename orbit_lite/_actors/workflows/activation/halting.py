@@ -27,10 +27,12 @@ def mark_cancelled(host: RunWriter, run: RunRow, how: str) -> None:
 
 
 def write_halt(host: RunWriter, run: RunRow) -> None:
-    """Save that an open run has paused or ended, with the scheduled calls that follow from that.
+    """Write the row of a run that has just paused or ended, and schedule the calls that such a run needs.
 
-    Those calls delete the run when it expires, let listings find a failed or paused run (its failure flag), and notify
-    the run's parents. The run must have its new status already. Call `Halting.announce` afterwards.
+    An ended run gets a call that deletes it when it expires. A failed or paused run gets a failure flag: a scheduled
+    call that never falls due, and by which listings find the run. Further calls notify the run's parents.
+
+    The run must have its new status already. Call `Halting.announce` afterwards.
     """
     run.due = 0
     run.look = 0

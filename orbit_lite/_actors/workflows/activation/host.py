@@ -92,8 +92,9 @@ class RunHost(RunWriter):
     def arrival(self, call: ActorCall | None) -> int:
         """Return when a call has reached the actor, in Unix milliseconds.
 
-        A call that has waited for a workflow step, or that a step has made, must count as earlier than that step's end.
-        Both could fall into the same millisecond, so the result is one millisecond earlier for such a call.
+        A call that has waited behind a workflow step, or that a step has made, must be ordered before that step's end.
+        But the call's arrival and the step's end could fall into the same millisecond. So for such a call, one
+        millisecond is subtracted from the result.
         """
         if call is not None and call.waits_since:
             waited = max(0, int(1000 * (time.time() - call.waits_since)))
@@ -106,8 +107,9 @@ class RunHost(RunWriter):
         """Run `work` in a turn of this active actor, and return its result. Raises OrbitError, or Moved.
 
         Args:
-            is_durable: also wait for the turn's commit.
-            is_step: run `work` again if one of its transactions must yield to another transaction.
+            is_durable: whether to wait until the turn's commit is durable before returning.
+            is_step: whether `work` is a workflow's step. If so, it is run again when a transaction that it has begun is
+                aborted in favour of another transaction.
         """
         cell = self.cell
         in_flight = cell.shared.in_flight
@@ -250,7 +252,10 @@ class RunHost(RunWriter):
             self.turns.activation.record(self.wake(run_id, self.now(), is_computed=True))
 
     def keep_written_effects(self) -> None:
-        """As the activation ends, keep in memory the step outcomes whose commit may fail."""
+        """Hand the step outcomes whose commit is not durable yet to the engine. Call this when the activation ends.
+
+        If that commit fails, the run's next execution finds the outcomes in memory, and need not run the steps again.
+        """
         commits = self.turns.commits
         if commits.is_alive and commits.last is not None and self.cell.is_exclusive():
             when_done(commits.last, self._keep_effects_if_lost)

@@ -26,11 +26,14 @@ _MAX_COPIES = 200
 
 
 class Inbox:
-    """Sends signals to the runs of one active actor.
+    """Delivers signals to the workflow runs of one active actor.
+
+    A signal is first saved in the actor's inbox. A later turn copies it to each run that is to receive it.
 
     Args:
-        host: the activation.
-        on_copy: is awaited with a run's id and a signal's name, in the turn that gives the run its copy of the signal.
+        host: gives access to the actor's turns and rows.
+        on_copy: an async callback that takes a run's id and a signal's name. It is awaited in the turn that copies the
+            signal to that run.
     """
 
     def __init__(self, host: RunHost, on_copy: Callable[[str, str], Awaitable[None]]) -> None:

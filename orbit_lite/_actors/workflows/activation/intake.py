@@ -54,10 +54,11 @@ class Intake:
         self._upkeep = PacedLine(self._upkeep_rounds, may_group=lambda: backlog() < _LONG_BACKLOG)
 
     def delays_launch(self, call: ActorCall) -> bool:
-        """Return whether a launch must wait because the node is busy.
+        """Return whether a call that launches a workflow run must wait because the node is busy.
 
-        Two kinds never wait: a launch from work that is already accepted, which needs the launch to finish, and a
-        launch in a transaction, which holds locks.
+        Two kinds of launches never wait. One comes from work that the cluster has already accepted, such as a step or a
+        scheduled call, because that work cannot finish without the launch. The other is made in a transaction, because
+        the transaction would hold its locks while it waits.
         """
         if call.is_accepted or call.transaction is not None or is_from_accepted_work(call.id):
             return False

@@ -54,16 +54,25 @@ async def nearest_ticket(records: Records, run: RunRow | None, queue: str) -> Ti
 
 
 def lender_in(ticket: Ticket) -> str:
-    """Return the uid of the run whose queue slot may be shared by the descendants of the run that has `ticket`.
+    """Return the uid of the run that lends its queue slot to the descendants of a ticket's run.
 
-    Normally that is the ticket's run itself. But a run that cleans up without a slot has none to share. The result is
-    then `ticket.lender`, the nearest ancestor of that run in the same queue.
+    A ticket is a run's entry in a queue. Normally the lender is the ticket's own run. But a cancelled run may leave its
+    queue and clean up without a slot, and then has none to lend. In that case the result is `ticket.lender`, the run's
+    nearest ancestor in the same queue.
     """
     return ticket.uid or ticket.lender
 
 
 async def lend(host: RunHost, waiter: RunRow | None, actor: AddressableReference, run_id: str, key: str = "") -> None:
-    """Offer the queue slots of `waiter` to a run that it awaits but has not started, and to that run's descendants."""
+    """Offer the queue slots of the run `waiter` to another run for which it waits, and to that run's descendants.
+
+    This is needed if `waiter` has not started the other run itself. A run's own children may use its slots from the
+    start.
+
+    Args:
+        actor: the actor of the other run.
+        run_id: the id of the other run.
+    """
     family = [(actor, run_id, key)]
     for member in family:  # the list grows
         run = await saved_run(host.records, *member)

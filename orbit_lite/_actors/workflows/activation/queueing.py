@@ -44,9 +44,10 @@ def _start_time(placement: Placement, now: int) -> int:
 
 
 async def give_ticket(host: RunWriter, run: RunRow, queue: str, placement: Placement | None, *, is_new: bool) -> Ticket:
-    """Set a run's status to "queued", and return its new queue ticket. Raises OrbitError.
+    """Set a run's status to "queued", and give it a new ticket (its entry in the queue). Return the ticket.
 
-    This saves no row. `Queueing.enter` describes the arguments.
+    This changes only the object `run`, which the caller must save. `Queueing.enter` describes the arguments. Raises
+    OrbitError.
     """
     earlier = run.ticket
     run.ticket = None
@@ -72,10 +73,12 @@ async def give_ticket(host: RunWriter, run: RunRow, queue: str, placement: Place
 
 
 def schedule_check(host: RunWriter, ticket: Ticket, unsent: int = 0) -> None:
-    """Schedule a wake-up of a queued run, in case its queue never confirms that it knows the run's ticket.
+    """Schedule a wake-up of a queued run, in case the message that tells its queue about the run gets lost.
 
     Args:
-        unsent: how many other tickets the actor must report to their queues first. Each makes the wake-up later.
+        ticket: the run's entry in the queue.
+        unsent: how many other tickets the actor has yet to report to their queues. The more there are, the later the
+            wake-up is due.
     """
     ahead = unsent + host.engine.batcher.unanswered(ticket.queue)
     host.schedule_look(ticket.run, host.now() + REPORT_TIMEOUT + _TIMEOUT_PER_REPORT * ahead)
@@ -136,7 +139,10 @@ class Queueing:
         return True
 
     def schedule_check(self, ticket: Ticket) -> None:
-        """Schedule a wake-up of a queued run, in case the queue never answers the report of its ticket."""
+        """Schedule a wake-up of a queued run, in case the message that tells its queue about the run gets lost.
+
+        `ticket` is the run's entry in the queue.
+        """
         schedule_check(self._host, ticket, len(self.reports))
 
     def leave(self, run: RunRow, ticket: Ticket) -> None:
@@ -163,7 +169,10 @@ class Queueing:
         return run.status is RunState.QUEUED
 
     async def problem(self, run: RunRow) -> str:
-        """Return a message on why a queued run may never begin, or "". It takes any actor's run, and needs no turn."""
+        """Return a message on why a queued run may never begin, or "" if no such reason is found.
+
+        The run may belong to any actor. This method need not be called in a turn.
+        """
         host = self._host
         ticket = run.ticket
         if ticket is None:
@@ -213,7 +222,10 @@ class Queueing:
             self.reports.add(claim.ticket)
 
     async def drop_claims(self, run: RunRow, kept: Container[str] = ()) -> bool:
-        """Delete a batch of a run's slot requests: the rows of its calls of queued workflows.
+        """Delete some of a run's slot requests, as many as fit into one turn.
+
+        When a run calls a workflow that has a queue, the call gets a slot request: a row with which it waits for, and
+        then holds, a slot in that queue.
 
         Args:
             kept: the ids of the slot requests to keep.

@@ -38,7 +38,11 @@ def _uid_in(name: str) -> str:
 
 
 class Receipts:
-    """Saves and finds the receipts of one activation: scheduled calls that carry steps' rows for a busy actor."""
+    """Saves and finds the receipts of one active actor.
+
+    A step may have to commit while its run's actor is busy, so that the step's row cannot be written to that actor. The
+    row is then saved inside a scheduled call, a *receipt*, which later delivers the row to the run.
+    """
 
     def __init__(self, turns: Turns) -> None:
         self._turns = turns
@@ -48,7 +52,10 @@ class Receipts:
         self._uids_with_receipts: set[str] | None = None
 
     async def commit(self, run: RunRow, row: StepRow, changes: ChangeSet) -> None:
-        """Commit a step's changes together with a receipt that carries its row. Raises as `Records.commit` does."""
+        """Commit a step's changes together with a receipt: a scheduled call that delivers the step's row to its run.
+
+        Raises the same errors as `Records.commit`.
+        """
         actor = self._turns.activation.actor
         due = self._turns.records.now() + _DELAY
         receipt = LaterCall(receipt_name(run, row), actor, WORKFLOW, receipt_text(run.id, row), due)

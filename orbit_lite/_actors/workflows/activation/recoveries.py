@@ -81,8 +81,9 @@ class Recoveries:
     def due(self, now: int, since: int, backlog: int, *, may_be_dormant: bool) -> int:
         """Return the due time for a run's recovery call, the scheduled call that restarts the run if it is lost.
 
-        While few runs execute, the time is a few seconds ahead. With many runs, it is `dormant_time` if that is
-        allowed. That time is never reached, so the call costs nothing until a check finds that the run is lost.
+        While few runs execute, the result is a short time ahead. With many runs, the result is `dormant_time`, if that
+        is allowed. `dormant_time` is never reached, so such a call costs nothing while the run goes on. If the run is
+        lost, a periodic check notices that and makes the call due.
 
         Args:
             now: the current time, in Unix milliseconds.

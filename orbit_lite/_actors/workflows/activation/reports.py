@@ -31,7 +31,11 @@ _MIN_FLAG_DELAY: Final = 60_000
 
 
 def workflow_of(host: RunHost, run: RunRow) -> Method | None:
-    """Return the workflow method that a run or a slot request names, or None if the actor's class no longer has it."""
+    """Return the workflow method of a run, or None if the actor's class no longer has that method.
+
+    `run` may also be a slot request: the row with which a run's call of another workflow waits in a queue. The result
+    is then the called workflow.
+    """
     return host.cell.actor_type.methods.get(run.method.removesuffix(CLAIM))
 
 
@@ -53,10 +57,10 @@ def waiting_flag_due(host: RunWriter, workflow: Method, ticket: Ticket, wait: Wa
 
 @dataclass(eq=False, slots=True)
 class _Report:
-    """A pending request to report a ticket's state to its queue.
+    """A pending task of telling a queue the state of a ticket (a run's entry in that queue).
 
     Attributes:
-        has_begun: the ticket's run has got its slot since the request.
+        has_begun: whether the run has got its slot since this object was created.
     """
 
     has_begun: bool = False
@@ -94,7 +98,10 @@ class Reports:
         self._open[ticket] = _Report()
 
     def is_unanswered(self, ticket: Ticket) -> bool:
-        """Return whether the queue has yet to answer a report of this ticket, and the ticket's run has not begun."""
+        """Return whether a queued run still waits for its queue to confirm its ticket (its entry in the queue).
+
+        The result is False once the run has begun, even if the queue has not answered.
+        """
         return ticket in self._open and not self._open[ticket].has_begun
 
     def note_begun(self, ticket: Ticket) -> None:
@@ -154,7 +161,10 @@ class Reports:
             self._host.deactivate_if_unused()
 
     async def _send(self, batch: Mapping[Ticket, _Report]) -> bool:
-        """Report a batch of tickets to their queues, and give waiting flags to the runs that must wait for long.
+        """Tell the queues the state of a batch of tickets (the runs' entries in those queues).
+
+        If a queue answers that a run will wait for a long time, the run gets a waiting flag: a scheduled call by which
+        such runs can be found.
 
         Returns:
             Whether any of the runs is expected to begin soon.

@@ -147,11 +147,13 @@ class Runners:
                 return report
 
     def follow(self, runner: str, question: Question, owners: list[str]) -> None:
-        """Wait in the background for a step's function that the process `runner` still runs after the step has ended.
+        """Start a background task that waits until a step's function has ended in the process `runner`.
+
+        This is for a function that still runs there although its step has already ended, as after a cancellation.
 
         Args:
-            owners: the uids of the runs and the ids of the queue tickets that must wait for the function. Until the
-                function ends, the dict `late` lists the waiting task under each of these keys.
+            owners: the keys under which the task is listed in the dict `late` until the function ends. They are the
+                uids of the runs, and the ids of the runs' queue entries, that must wait for the function.
         """
 
         async def wait() -> None:

@@ -36,7 +36,11 @@ class Slots:
     _callees: list[AddressableReference] = field(default_factory=list)
 
     async def enter(self) -> None:
-        """Wait for a slot of the actor in `wanted`, or else of the run's own actor. Raises OverloadedError."""
+        """Wait for an admission slot: the permission for this step to use an actor. Raises OverloadedError.
+
+        If the attribute `wanted` names an actor, wait for a slot of that actor. Otherwise wait for a slot of the run's
+        own actor.
+        """
         if (wanted := self.wanted) is None:
             await self.turns.enter(self.own, self, self.since)
             return

@@ -61,7 +61,7 @@ class Stops:
         return self.pending.get(run_id) or self.inherited.get(run_id)
 
     def call_for(self, stop: Stop) -> LaterCall:
-        """Return the scheduled call in whose form a cancellation or termination is saved."""
+        """Build the scheduled call that stores a run's cancellation or termination until it is applied."""
         host = self._host
         return LaterCall(_NAME + stop.run_id, host.reference, WORKFLOW, saved_stop_text(stop), host.now() + _DELAY)
 

@@ -34,13 +34,14 @@ class Suspects:
             self._begin_turn()
 
     def must_wait(self, suspect: object) -> bool:
-        """Return whether a suspect is in line behind another suspect."""
+        """Return whether a run that may have crashed a node must wait, because another such run is ahead of it."""
         return suspect in self._line and next(iter(self._line)) is not suspect
 
     def clear(self, suspect: object) -> None:
-        """Take a suspect out of line after a short delay, because one of its steps has ended without a crash.
+        """Remove a run from the waiting line after a short delay, because one of its steps has ended without a crash.
 
-        The delay lets that step be saved before the next suspect can crash the node.
+        The run is then no longer suspected of crashing nodes. The delay leaves time to save that step before the next
+        run in line begins, since that run may crash the node.
         """
         if suspect in self._line:
             asyncio.get_running_loop().call_later(_TIME_TO_SAVE, self.leave, suspect, context=Context())

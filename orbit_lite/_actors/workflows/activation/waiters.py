@@ -25,7 +25,10 @@ class Waiters:
         host.open_work.append(self.by_run)
 
     def add(self, call: ActorCall, run_id: str) -> None:
-        """Let a call wait, after its turn, for the end of a run."""
+        """Register a call as waiting for the end of a run.
+
+        The call's turn ends as usual, so it does not block the actor. Only its answer is delayed.
+        """
         by_run = self.by_run
 
         def remove(answer: LateAnswer) -> None:

@@ -126,7 +126,10 @@ class ColdCalls:
         return view
 
     def cut_off(self) -> None:
-        """If the node has lost its lease, fail the open calls, so that their callers try another node in time."""
+        """If the node has lost its lease, fail the calls that this object is serving.
+
+        Their callers can then try another node before their timeouts expire.
+        """
         if self._shared.ownership.permit() is None:
             for call in list(self._calls):
                 call.cut(f"the cluster has no word from node {self._shared.node_id}", LeaseExpired)
@@ -146,7 +149,7 @@ class ColdCalls:
         return run.view() if run.status in ENDED and await self._is_confirmed(actor, record) else None
 
     async def _is_confirmed(self, actor: AddressableReference, record: Life) -> bool:
-        """Return whether the store confirms that `record` is the actor's latest version, and is durable.
+        """Ask the store whether `record` is durable and is still the actor's latest version, and return the answer.
 
         Raises OrbitError.
         """
@@ -303,8 +306,8 @@ class _Launch:
     def _add_waiting_flag(self, epoch: int, answer: asyncio.Future[Wait]) -> None:
         """Save a waiting flag for the new run, if the queue's answer says that the run will wait for a long time.
 
-        The flag is a scheduled call by which such runs can be found. If the actor has been used since the run was
-        saved, the store refuses this commit.
+        The flag is a scheduled call by which such runs can be found. It is saved only if the actor has not been used
+        since the run was saved. Otherwise the store refuses the flag's commit.
         """
         settle([self._reported], None)
         writer = self._writer

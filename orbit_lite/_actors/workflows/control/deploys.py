@@ -32,11 +32,13 @@ _AT_ONCE: Final = 16
 
 
 class DeployWatch:
-    """Wakes the paused runs that this node's code has not tried yet.
+    """Wakes paused runs after a deploy, so that they can try whether the new code lets them continue.
+
+    A run is woken only if it has not been tried with this node's version of the code yet.
 
     Args:
-        programs: the `program_digest` of each type with workflows that the node hosts.
-        is_held: returns whether a restore has paused all work.
+        programs: a digest of the code (`program_digest`) of each actor type that the node hosts and that has workflows.
+        is_held: returns whether all work is paused because a backup was restored.
     """
 
     def __init__(
@@ -59,9 +61,10 @@ class DeployWatch:
         self._settled: set[int] = set()
 
     async def run(self, *, is_alone: bool) -> None:
-        """Check the paused runs periodically, until cancelled.
+        """Periodically wake the paused runs that have not tried this node's code, until this task is cancelled.
 
-        With `is_alone`, no other node can pause a run, so return after the first check.
+        `is_alone` says that no other node uses the store. Then no other version of the code can pause a run later, so
+        this method returns after the first successful check.
         """
         seen = None
         for tick in count():

@@ -13,9 +13,10 @@ from orbit_lite.model._actor_text import actor_to_text
 
 
 class Dequeuing:
-    """Begins one active actor's queued runs, and the calls of queued workflows that its runs make.
+    """Starts the work of one active actor that has waited in a queue.
 
-    Each method runs in a turn, and may raise OrbitError.
+    That work is either a queued run, or a call that a run has made to another workflow which has a queue. Each method
+    of this class runs in a turn, and may raise OrbitError.
     """
 
     def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:

@@ -182,7 +182,10 @@ class Workflows:
         return len(awaited) - len(late), len(late) + late_strays
 
     def drain(self) -> None:
-        """Begin no more steps, and send the callers that wait for runs to other nodes."""
+        """Begin no more steps, because the node shuts down.
+
+        Callers that are waiting here for the end of a run are told to ask again, so that they wait on another node.
+        """
         self.begin_no_steps()
         self.engine.is_leaving = True
         for runs in self._active():
@@ -194,7 +197,10 @@ class Workflows:
     # ------------------------------------------------------------ serving calls
 
     async def serve(self, cell: Cell, call: ActorCall, give: _Give[_Result]) -> _Result:
-        """Run a call of a workflow, or of a method that `workflow_calls` adds."""
+        """Serve a call of a workflow method, or of a system method that controls its runs, such as `fulfil$start`.
+
+        `workflow_calls` lists those system methods.
+        """
         engine = self.engine
         name, _, operation = call.method.partition("$")
         is_wait = operation == "wait"
@@ -424,7 +430,10 @@ async def _before_turn(cell: Cell, wait: Awaitable[None]) -> None:
 
 
 async def _while_running(call: ActorCall, work: Awaitable[_Result]) -> _Result:
-    """Await `work` for a call outside its actor's turn. If the call is cut off or expires first, raise that error."""
+    """Await `work`, which serves `call` without a turn of its actor, and return the result.
+
+    If the call is aborted or its deadline passes first, `work` is cancelled, and the call's error is raised.
+    """
     call.enter(RUNNING)
     try:
         return await work

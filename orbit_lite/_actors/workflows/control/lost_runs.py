@@ -170,9 +170,11 @@ async def _page(records: Records, time: int, after: int) -> dict[int, LaterCall]
 
 
 async def _fire(records: Records, due: int, numbers: Sequence[int]) -> None:
-    """Make the dormant recovery calls with these numbers due now, and wait until most of them are delivered.
+    """Make the recovery calls with these numbers due now, and wait until most of them are delivered.
 
-    The wait keeps the backlog short, so that other scheduled calls are not delayed for long.
+    A recovery call is a scheduled call that restarts a lost run. These calls are dormant: their due time, `due`, is
+    never reached. Waiting for their delivery keeps the backlog of due calls short, so that other scheduled calls are
+    not delayed for long.
     """
     if not numbers:
         return

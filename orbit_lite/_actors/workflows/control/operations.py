@@ -119,9 +119,13 @@ class Operations:
         return run.view()
 
     async def serve_beside(self, call: ActorCall, method: str | None, request: RunRequest | Stop) -> RunView:
-        """Serve a cancellation, termination or status request from the saved row, without waiting for a turn.
+        """Serve a request for a run's status, cancellation or termination without waiting for a turn of the actor.
 
-        `method` is the workflow that the caller has named, or None for an internal call of WORKFLOW.
+        The run is read from the store. A cancellation or termination is saved, and is applied once the actor is free.
+
+        Args:
+            method: the name of the workflow that the caller has called, or None if the request is an internal message
+                of the workflow engine.
         """
         host = self._host
         await host.saved()
@@ -173,7 +177,11 @@ class Operations:
 
     @contextmanager
     def _for_caller(self, method: str) -> Iterator[None]:
-        """Report an OrbitError in the block as a refused request, with its own status, and not as a failed method."""
+        """Re-raise an OrbitError from the `with` block as a refusal of the current call.
+
+        The caller then gets the error with its own status code, rather than as an exception that the actor's method has
+        raised.
+        """
         try:
             yield
         except OrbitError as error:
@@ -277,7 +285,12 @@ class Operations:
             self._executions.wake(run_id, origin=Origin.LOST if is_lost else Origin.WOKEN)
 
     async def _call_once(self, outer: ActorCall, once: messages.CallOnce) -> Json:
-        """Run a method at most once for an idempotency key, in the turn of `outer`, the call that wraps the request."""
+        """Run an actor's method at most once for an idempotency key, and return its result.
+
+        Args:
+            outer: the system call that has delivered the request. The method runs in this call's turn.
+            once: the request, with the key, the method's name and its arguments.
+        """
         cell = self._host.cell
         with self._for_caller(once.method):
             method = cell.actor_type.method(once.method)

@@ -124,7 +124,11 @@ async def _check_child(records: Records, child: ChildRun) -> None:
 
 
 def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple[list[RowChange], str]:
-    """Return the row changes for a retry, and a message on why they may do harm, which is empty if they are safe."""
+    """Work out how a retry changes a failed run's step rows.
+
+    Returns:
+        The changes; and a warning that says why the retry may do harm, or "" if it is safe.
+    """
     point, doubt = _point_of_failure(run, rows)
     reopened = _numbers_to_reopen(run, rows, point)
     # The outcome of an added step moves no position, so only the numbers show what came before its failure.
@@ -159,10 +163,11 @@ def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple
 
 
 def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
-    """Convert a step row that was written after the run's failure began for a retry. Return None to delete the row.
+    """Return the row that replaces a cleanup row when a failed run is retried, or None if the row is to be deleted.
 
-    Such rows come from the run's cleanup. The rows of steps and of received signals are kept, and flagged as *spare*.
-    The retried code need not request a spare row. If it does request the same step or signal, it gets that row.
+    A cleanup row was written after the run's failure began. The rows of steps and of received signals are kept, and
+    flagged as *spare*. The retried code need not request a spare row. If it does request the same step or signal, it
+    gets that row.
     """
     if not row.is_work and not row.result:
         return None
@@ -171,7 +176,10 @@ def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
 
 
 def reopen(row: StepRow, now: int, retry: Retry) -> StepRow:
-    """Return a copy of a request's row that starts afresh, with all its retries or its whole time limit."""
+    """Return a copy of a step's or wait's row that is reset for a retry of the run.
+
+    A step gets all its attempts again. A wait with a time limit gets its whole time again, counted from `now`.
+    """
     status = STEP_TRANSITIONS[row.status][StepEvent.REOPEN]
     reopened = replace(row, status=status, error="", problem="", is_applied=False, attempts=0)
     if row.is_work:
@@ -205,7 +213,11 @@ def _numbers_to_reopen(run: RunRow, rows: Sequence[StepRow], point: int) -> set[
 
 
 def _point_of_failure(run: RunRow, rows: Sequence[StepRow]) -> tuple[int, str]:
-    """Return the position at which a run's failure began, and a warning if that position is only a guess."""
+    """Find the point in a failed run's sequence of step outcomes at which the failure began.
+
+    Returns:
+        The position of that point; and a warning if the position is only a guess, or else "".
+    """
     cancelled_at = next((row.number + 1 for row in rows if row.kind is StepKind.CANCEL), 0)
     if cancelled_at and run.status is RunState.CANCELLED:  # by the failure of its parent
         return cancelled_at, ""

@@ -26,7 +26,7 @@ EXPIRY_MARGIN: Final = 1_000
 
 
 class Retrying:
-    """Retries the runs of one activation."""
+    """Retries the failed workflow runs of one active actor, so that they continue from where they have failed."""
 
     def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:
         self._host = host

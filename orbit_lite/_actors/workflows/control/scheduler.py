@@ -238,13 +238,13 @@ class Scheduler:
     async def _propose(
         self, schedule: Schedule, seen: ScheduleState | None, next_due: int, *, run_at: int | None = None
     ) -> ScheduleState:
-        """Ask the schedule's actor to compare and set the schedule's state, and return the state then in force.
+        """Ask the actor that stores a schedule's state to compare and set that state. Return the state afterwards.
 
         Args:
-            schedule: the schedule, whose version is proposed.
-            seen: the state that the row must still have; None if this node has not read it yet.
-            next_due: the proposed next time.
-            run_at: the time whose run starts in the same commit, if any.
+            schedule: the schedule. Its version becomes a part of the new state.
+            seen: the state that is expected to be saved now; None if this node has not read it yet.
+            next_due: the new due time of the schedule's next run.
+            run_at: if a run is to start in the same commit, the time for which that run was scheduled.
 
         Raises:
             OrbitError: the call has failed.

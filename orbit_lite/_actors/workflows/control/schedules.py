@@ -61,12 +61,13 @@ async def take_proposal(host: RunHost, starter: Starter, proposal: SchedulePropo
 
 
 async def _fired_times(host: RunHost, method: str, version: str, row: list[Any] | None) -> list[int]:
-    """Return the time ranges for which a cron schedule has already started its runs, in the format of `plans`.
+    """Return the time ranges for which a cron schedule has already started its runs.
 
-    They keep a run from starting twice after the clock was set back.
+    The ranges are remembered so that no run starts twice after the clock was set back. The result is a flat list with
+    the start and the exclusive end of each range; see `scheduled.plans`.
 
     Args:
-        version: the digest of the schedule's rule. Times of another version do not count.
+        version: the digest of the schedule's rule. Ranges that were saved for another version are ignored.
         row: the schedule's saved row, or None.
     """
     if not row or row[0] != version:

@@ -130,8 +130,9 @@ class Starter:
         Call this in a turn of the actor. Raises OrbitError.
 
         Args:
-            run_id: None for a new id.
-            key: the id of the call that starts the run. It serves as the idempotency key only if it is a `keyed_id`.
+            run_id: the run's id, or None to generate one.
+            key: the id of the call that starts the run. If the caller has supplied an idempotency key, this id is
+                derived from it (see `keyed_id`). Only such an id is used to look for an existing run.
         """
         host = self._host
         superseded = None

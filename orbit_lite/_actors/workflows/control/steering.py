@@ -76,7 +76,11 @@ class Steering:
             await self._cancel(run, came=came, is_repeat=is_repeat)
 
     async def stop(self, stop: Stop) -> None:
-        """Cancel or terminate a run, if it exists. A child run that has not started yet is saved as cancelled."""
+        """Cancel or terminate a run.
+
+        Nothing happens if the run does not exist, unless the request comes from the run's parent. The request may then
+        have overtaken the child's start. So the child is saved as cancelled, and a late start does not run it.
+        """
         run = await self._host.rows.run(stop.run_id)
         if run is None and stop.child is not None:
             run = await self._add_cancelled_child(stop.run_id, stop.child)
@@ -113,7 +117,10 @@ class Steering:
         self._services.halting.announce(run, is_durable=False)
 
     async def _add_cancelled_child(self, run_id: str, child: StoppedChild) -> RunRow:
-        """Save a child run that does not exist yet as cancelled, so that a late start does not run it."""
+        """Create a child run with the status "cancelled", because its cancellation has arrived before its start.
+
+        If the request to start the child arrives later, it finds this row and runs nothing.
+        """
         host = self._host
         now = host.now()
         run = RunRow(run_id, child.method, run_id[-16:], "", created=now, began=now, parent=child.parent)

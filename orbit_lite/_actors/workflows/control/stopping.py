@@ -82,10 +82,11 @@ class Spreading:
     async def _reach_all(self, stop: Stop) -> bool:
         """Carry out a run's saved cancellation or termination: interrupt its running steps, and stop its child runs.
 
-        A cancellation spares the steps and children that the workflow's code shields.
+        A cancellation spares the steps and children that the workflow's code protects, as with `asyncio.shield`.
 
         Returns:
-            True once that is done. False if stopping a child has failed, so that the callers must repeat their request.
+            True once that is done. False if stopping a child has failed. The callers that have asked for the
+                cancellation or termination must then ask again.
         """
         host = self._host
         for pause in _PAUSES:

@@ -60,10 +60,13 @@ async def _is_held(cell: Cell, database: Database) -> bool:
 
 
 async def saved_view(cell: Cell, method: str, request: RunRequest, may_wait: Callable[[], bool]) -> RunView:
-    """Answer "status" or "wait" from the run's saved row. Raises OrbitError.
+    """Answer a "status" or "wait" request about a run by reading its row from the store. Raises OrbitError.
+
+    For "wait", the row is polled until the run has ended.
 
     Args:
-        may_wait: returns whether a "wait" may go on. If not, its caller asks again.
+        may_wait: returns whether to go on polling. Once it returns False, the view of the unfinished run is returned,
+            and the remote caller repeats its request.
     """
     records = cast(Records, cell.shared.records)
     while True:

@@ -117,7 +117,10 @@ class Strays:
         return any(has_lease or effect.task is not None for _, effect in self._all())
 
     def cut_off(self) -> int:
-        """Cancel all step functions whose actors have left, and return the number of their runs."""
+        """Cancel the step functions that still run in this process although their actors have left it.
+
+        The unsaved outcomes of such steps are dropped too. Return how many runs are affected.
+        """
         runs = self._kept.stray_runs()
         for actor, run_id in runs:
             self._kept.drop(actor, run_id)

@@ -47,7 +47,10 @@ _RETRIES: Final = 5
 
 
 class UnhostedRuns:
-    """Serves status, termination and expiry for the runs of actor types that no node hosts."""
+    """Handles the workflow runs of actor types that no node hosts, as far as that is possible without their code.
+
+    It reports the status of such runs, terminates them, and deletes them when they expire.
+    """
 
     def __init__(self, engine: Engine, records: Records) -> None:
         self._engine = engine
@@ -56,7 +59,10 @@ class UnhostedRuns:
         self._locks = WeakValueDictionary[AddressableReference, asyncio.Lock]()
 
     def message_in(self, call: ActorCall) -> messages.Message | None:
-        """Parse a call's request about a run. Return None if a node hosts the type, or it is no such request."""
+        """Parse a call into a request about a workflow run, if no node hosts the called actor's type.
+
+        Return None if a node does host the type, if the call is a part of a transaction, or if it is not about a run.
+        """
         if call.transaction is not None or self._engine.missing.is_hosted(call.reference.addressable_type):
             return None
         with suppress(OrbitError, LookupError, TypeError, ValueError):
@@ -175,7 +181,10 @@ class _Edit(RunWriter):
             self.drop_claims_soon(run)
 
     async def _empty_inbox(self) -> RunView | None:
-        """Drop the signals that no run is left to take."""
+        """Delete the undelivered signals in the actor's inbox, if the actor has no unfinished run to receive them.
+
+        Return None if the actor has such a run, or if signals remain in the inbox.
+        """
         if open_in(self.activation.buffer.header(RUNS)):
             return None
         await anext(self.rows.distribute(PAGE_ITEMS), None)  # without an open run, it yields nothing

@@ -54,7 +54,10 @@ class Agenda:
             self.slots[request.signal] = request
 
     def remove(self, request: Request) -> None:
-        """Remove a request from the indexes of signals, so that it receives no signal any more."""
+        """Unregister a request that waits for a signal, a child run's end or a queue slot.
+
+        All three arrive as signals, and no signal is matched with this request afterwards.
+        """
         self.children.pop(request.signal, None)
         self.slots.pop(request.signal, None)
         waits = self.waits.get(request.signal, {})
@@ -85,8 +88,9 @@ class Agenda:
     def hasten_retries(self, now: int) -> bool:
         """After the clock was set back, make the steps that wait for a retry due at once.
 
-        This affects each step whose retry was scheduled at a moment that now lies in the future. Only the step that is
-        due first is tested for that at the start. If it is not affected, nothing is changed.
+        A step is affected if its last attempt seems to have failed later than `now`, which shows that the clock was set
+        back since. The step with the earliest due time is tested first. If that step is not affected, the other steps
+        are not tested, and nothing is changed.
 
         Returns:
             Whether any step was made due.

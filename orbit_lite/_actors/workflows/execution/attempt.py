@@ -95,11 +95,11 @@ def _texts_of(error: BaseException) -> tuple[str, str]:
 class StepAttempt(ABC):
     """The base class for one attempt at a step. It prepares the attempt, and handles failures and retries.
 
-    `run` needs its own task.
+    Await the method `run` in an asyncio task that does nothing else.
 
     Args:
-        start_order: the step's number from `ChildStarts.next_order`. The step waits until earlier children have
-            started.
+        start_order: a sequence number from `ChildStarts.next_order`. It tells which child runs were requested before
+            this step. The step waits until those have started.
     """
 
     #: What the step waits for in other actors, once `run` has begun.
@@ -132,7 +132,10 @@ class StepAttempt(ABC):
         self._row: StepRow | None = None
 
     async def run(self) -> None:
-        """Make the attempt. Raises OrbitError or Moved."""
+        """Run the step once, and record its result or failure.
+
+        Raises OrbitError or Moved if the actor or the node fails, as opposed to the step's function.
+        """
         host = self._host
         request = self.request
         run = self._ledger.run
@@ -343,7 +346,11 @@ class StepAttempt(ABC):
         return isinstance(error, ChildNotStarted) if self._waits_for_child else self._is_own(error)
 
     def _as_told(self, error: BaseException) -> BaseException:
-        """Return the exception that the workflow sees for `error`. An expired time limit gets its own message."""
+        """Return the exception that the workflow's code gets for a step that has raised `error`.
+
+        That is `error` itself, unless the step has exceeded its time limit. Then it is a TimeoutError whose message
+        names the step and the limit.
+        """
         if self._limit.expired() and isinstance(error, builtins.TimeoutError):
             return TimeoutError(f"the {self.request} did not end in {self._seconds:g} s", retryable=False)
         return error
@@ -432,9 +439,10 @@ class StepAttempt(ABC):
         return True
 
     def _keep_failure(self, row: StepRow, sequel: str) -> None:
-        """Log a failed attempt's traceback, and save it in its own row.
+        """Log a failed attempt with its traceback, and save the traceback in a row separate from the step's row.
 
-        `sequel` tells the log what happens next, such as "the workflow gets its exception".
+        Args:
+            sequel: words for the log message that say what happens next, such as "the workflow gets its exception".
         """
         host = self._host
         request = self.request
@@ -497,7 +505,7 @@ class StepAttempt(ABC):
         _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *facts)
 
     def _postpone(self, error: BaseException, calls: list[MadeCall], *, attempts: int, due: int) -> StepRow:
-        """Write the step's row as "retrying" at the time `due`, and return the row."""
+        """Write the step's row with the status "retrying", and return the row. The next attempt is due at `due`."""
         run = self._ledger.run
         row = self._ledger.row_for(self.request, StepEvent.POSTPONE)
         row.attempts = attempts

@@ -30,10 +30,12 @@ _MAX_INTERVAL: Final = 86_400_000
 
 
 class ChildWatch:
-    """Periodically reads the rows of a waiting run's children, to find lost ends and failed starts.
+    """Periodically reads the rows of the child runs for which a run is waiting.
+
+    This finds children that have ended without the parent being told, and children whose start has failed.
 
     Args:
-        problem: the message that the run's last check has left, or "".
+        problem: the message on a stuck child that the run's previous check has saved, or "".
     """
 
     def __init__(self, services: Services, notifications: Notifications, problem: str) -> None:
@@ -61,7 +63,7 @@ class ChildWatch:
             self._clear()
 
     def plan_next(self, run: RunRow, newest_child: Request, now: int) -> None:
-        """Put the time of the next check into a run's row."""
+        """Choose when a waiting run next checks on its child runs, and store that time in `run.look`."""
         waited = now - max(newest_child.began, run.retried)
         interval = max(waited // 2, _MIN_INTERVAL)
         limit = _MAX_INTERVAL_WITH_PROBLEM if self.problem else _MAX_INTERVAL
@@ -72,7 +74,11 @@ class ChildWatch:
         self.troubled = []
 
     async def _check(self, ledger: Ledger, requests: list[Request]) -> None:
-        """Read the children's rows. Deliver lost ends of children, retry failed starts, and record other problems."""
+        """Read the rows of the run's children from the store, and repair what has gone wrong.
+
+        If a child has ended without the run being told, deliver its outcome. If a child's start keeps failing, start it
+        again. Record the first problem that is found in `problem`.
+        """
         host = self._services.host
         run = ledger.run
         may_restart = self._notifications.child_check == RESTART_CHILDREN

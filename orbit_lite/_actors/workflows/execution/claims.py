@@ -84,9 +84,10 @@ class Claims:
         return [ChildRun(actor, claim.method, claim.id, signal="", key="") for claim in claims if claim is not None]
 
     async def update(self) -> None:
-        """Create and delete the slot requests (queue rows) for a batch of the run's calls that have begun or ended.
+        """Update the queue rows of the run's calls of workflows that have a queue, one batch of calls at a time.
 
-        The outcomes of all steps must be written first. Raises OrbitError.
+        A call that has begun gets a slot request: a row with which it waits in that queue. The slot request of a call
+        that has ended is deleted. The caller must have written the outcomes of all steps before. Raises OrbitError.
         """
         await self._host.saved()  # the lender of a new slot request is read from the store
         await self._host.turn(self._update)
@@ -140,7 +141,11 @@ class Claims:
         return claim
 
     def _let_go(self, call: Request) -> None:
-        """Record that a call no longer waits for a slot, and release the steps and inner calls that it has delayed."""
+        """Record that a call of a queued workflow no longer waits for a slot in its queue.
+
+        The steps and further calls that were requested inside this call have been delayed until now. They may now
+        begin.
+        """
         if call.queued_call.claim is not None:
             self._queued.pop(self._ledger.signal_of(call), None)
         for request in self._held_back.pop(call, ()):

@@ -309,9 +309,12 @@ class Driver:
         self._host.schedule_recovery(run.id, self.since)
 
     async def _wait_on_disk(self, due: int) -> bool:
-        """Save the run as "waiting", with a wake-up at `due`. Return False if the execution is to leave memory.
+        """Save the run with the status "waiting", and schedule a wake-up at the time `due`.
 
-        A run with many steps stays in memory for a while, to spare a replay.
+        A run with many steps then stays in memory for a while, because replaying it would be expensive.
+
+        Returns:
+            True if the run is to continue in memory; False if it is to be unloaded until it is woken.
         """
         host = self._host
         run = self._run

@@ -137,7 +137,7 @@ class Execution:
 
     @property
     def problem(self) -> str:
-        """A message on what the run or one of its steps waits for in memory, or ""."""
+        """A human-readable message on what delays this execution or one of its steps, or "" if nothing does."""
         if self._host.engine.suspects.must_wait(self.tasks):
             return "it was lost with its node several times, and waits while other such runs go on one at a time"
         return next(filter(None, (attempt.problem for attempt in list(self.under_way))), "")
@@ -259,9 +259,10 @@ class Execution:
         return True
 
     async def _wait_among_suspects(self) -> bool:
-        """If the run may have crashed nodes, wait until it is the first suspect in line, or is cancelled.
+        """If the run is suspected of having crashed nodes, wait until it may execute, or until it is cancelled.
 
-        Return False if the node drains first.
+        Such runs execute one at a time, so that a further crash shows which run is guilty. Return False if the node
+        begins to drain during the wait, and otherwise True.
         """
         engine = self._host.engine
         while engine.suspects.must_wait(self.tasks) and CANCEL not in self.notifications.unread:
@@ -274,8 +275,9 @@ class Execution:
     async def _is_elsewhere(self, run: RunRow) -> bool:
         """Return whether a node of another cluster, which shares the database, is executing the run.
 
-        This node then need not forward anything that has arrived for the run. The other node notices it when it next
-        gets the run's recovery call, the scheduled call that each running run has.
+        If so, this node need not tell that node about events for the run, such as signals. Each running run has a
+        recovery call, a scheduled call that restarts the run if it is lost. The other node notices the events when it
+        next receives that call.
         """
         database = self._host.cell.shared.database
         if database is None or self._origin is Origin.NEW:

@@ -39,7 +39,10 @@ class Executions:
             self.by_run[run_id] = Execution(self._services, run_id, origin, self.by_run, self.begin)
 
     def begin_new(self, run: RunRow) -> None:
-        """Begin a run that has no steps, in the turn that saves the run and its recovery."""
+        """Begin to execute a newly created run.
+
+        Call this in the turn that saves the run and its recovery call, the scheduled call that restarts a lost run.
+        """
         self.begin(run.id, Origin.NEW)
         self._host.engine.telemetry.run_changed(self._host.reference, run)
 

@@ -74,7 +74,11 @@ class _NoSlot(Exception):
 
 
 class _ClusterAttempt(StepAttempt):
-    """The base of attempts at steps that change actors. It waits until those actors admit another step."""
+    """The base class for attempts at steps that change actors.
+
+    Only a limited number of steps may use an actor at once. So an attempt first waits for an admission slot of the
+    actor that it needs; see `Slots`.
+    """
 
     _holds_actors = True
     _slots: Slots
@@ -138,7 +142,7 @@ class _ClusterAttempt(StepAttempt):
         return row
 
     async def _after_commit(self) -> None:
-        """Wait until any cancellations and terminations by the step have reached all descendant runs."""
+        """If the step has cancelled or terminated runs, wait until that has reached all descendants of those runs."""
         self._call.holds_actors = False
         for wait in self._call.afterwards:
             self._waits_for_stop = True
@@ -183,7 +187,8 @@ class _InTurn(_ClusterAttempt):
         """Run the step in this turn, unless the run must first handle a cancellation, signal or timeout.
 
         Returns:
-            True if the step has given way to such an event, and wants another turn.
+            True if the step was postponed so that the run can handle such an event, and the caller must request another
+                turn for it. False if the step has run, or was skipped because a cancellation has arrived.
         """
         if self._slot_timer is not None:
             self._slot_timer.cancel()
@@ -221,7 +226,10 @@ class _InTurn(_ClusterAttempt):
 
 
 class MethodAttempt(_InTurn):
-    """A step that is a method of the run's actor. Its turn commits its row."""
+    """An attempt at a step that calls a method of the run's own actor.
+
+    The method runs in one turn. That turn's commit saves both the method's changes and the step's row.
+    """
 
     _made: MadeCalls | None = None
 
@@ -366,7 +374,10 @@ class _Transacting(_ClusterAttempt):
 
 
 class TransactionAttempt(_Transacting, _InTurn):
-    """A step that is `self.context.transact`. The run's actor takes part in the transaction from its beginning."""
+    """An attempt at a step whose function is `self.context.transact`, so that the step runs a transaction.
+
+    The run's own actor takes part in that transaction from the start.
+    """
 
     def _prepare(self, transaction: LocalRun) -> None:
         super()._prepare(transaction)

@@ -87,7 +87,7 @@ class Ledger:
         return full_name(self.run, request.kind, request.name, request.count)
 
     def key_of(self, request: Request) -> str:
-        """Return the `step_key` of a request."""
+        """Return a request's idempotency key, which `step_key()` returns inside the step."""
         if request.kind is StepKind.CHILD:
             return key_in_child_id(self._child_id(request))
         return key_for(self.name_of(request))
@@ -162,10 +162,11 @@ class Ledger:
         return row
 
     def date(self, request: Request | None, row: StepRow, came: int) -> None:
-        """Store in `row.came` the time at which a request's outcome has arrived, which is normally `came`.
+        """Store in `row.came` the time at which a request's outcome has arrived.
 
-        Earlier outcomes may still have been on their way to the workflow's code at that time. The code must then treat
-        this outcome as having arrived before it reacted to them. So a time before those outcomes is stored instead.
+        Normally that time is `came`. But at that time, earlier outcomes may still have been waiting for delivery to the
+        workflow's code. This outcome has then arrived before the code could react to them, and a replay must see that
+        too. So in that case a time before those earlier outcomes is stored instead.
         """
         if came in self._delayed:
             came = self._delayed.start - 1
@@ -179,7 +180,10 @@ class Ledger:
     # ------------------------------------------------------------ the line of outcomes
 
     def reserve(self, request: Request) -> None:
-        """Reserve the last place in the delivery order for a request's outcome, whose commit is not decided yet."""
+        """Append a placeholder for a request's outcome to the queue of outcomes for the workflow's code.
+
+        Use this while it is unknown whether the outcome's commit succeeds. Later outcomes wait behind the placeholder.
+        """
         self.line.pop(request, None)
         self.line[request] = None
 
@@ -199,20 +203,21 @@ class Ledger:
             request.due = row.due
 
     def confirm(self, request: Request) -> None:
-        """Record that a step's commit has ended. Use this if the code has received the outcome before that commit.
+        """Record that a step's commit has ended, if the workflow's code has got the step's outcome before the commit.
 
-        The step is removed from `line`, the queue of outcomes, so that later outcomes can be delivered. When `date`
-        decides whether another outcome has arrived before this outcome's delivery, the current time counts as the time
-        of delivery.
+        The step is removed from `line`, the queue of outcomes, so that later outcomes can be delivered. The step's
+        outcome counts as delivered only now, and not when the code got it. That matters to `date`, which backdates the
+        outcomes that arrive while an earlier outcome awaits delivery.
         """
         del self.line[request]
         self._delayed = range(self._delayed.start, self.host.now())
 
     def deliver(self) -> None:
-        """Pass the waiting outcomes to the workflow's code, in the order of their rows.
+        """Deliver the queued outcomes to the workflow's code, in the order of their rows.
 
-        Stop at the first outcome whose commit may still be refused. Before all that, create rows for the results that
-        outside steps (steps that are no actor methods) have returned since the last call.
+        First, rows are created for the results that have come since the last call from outside steps (steps that are no
+        actor methods). Then outcomes are delivered until the queue is empty, or until the next outcome is in a commit
+        that the store may still refuse.
         """
         for step, result, stamp in self.results:
             if step.row is not None and step in self.replay.pending:
@@ -262,7 +267,10 @@ class Ledger:
         self._write_outcome(request, self.row_for(request, _COMPLETE), request.due)
 
     def write_signal(self, request: Request, signal: Signal) -> None:
-        """Write that a request has taken a signal: a user's, the end of a child, or the grant of a slot."""
+        """Write the row which records that a request has received the signal that it was waiting for.
+
+        The signal was sent by user code, or announces a child run's end, or grants a slot in a queue.
+        """
         if request.kind is StepKind.CHILD:
             row = self._end_of_child(request, signal)
         else:
@@ -331,10 +339,10 @@ class Ledger:
             self.host.rows.save_steps(self.run, changes)
 
     def write_lone(self) -> None:
-        """Write the row of `lone`, a sleep or a wait for a signal whose saving was postponed, if there is one.
+        """Write the row of the request in the attribute `lone`, if there is such a request.
 
-        Saving is postponed while such a request is the only thing that the run waits for. It has no effect and races
-        with nothing, so its row can join a later commit.
+        `lone` is a sleep, or a wait for a signal, that was not saved at once because the run waits for nothing else.
+        Such a request has no side effects and races with no other request, so its row can join a later commit.
         """
         if self.lone is not None and self.lone.row is None and self.lone in self.replay.pending:
             self.host.rows.save_step(self.run, *self._renew_row(self.lone, _START))
@@ -346,9 +354,10 @@ class Ledger:
         self.host.rows.save_step(self.run, row, None)
 
     async def disown_steps(self) -> None:
-        """Remove this process's name from the rows of open steps, so that the actor's next node need not ask it.
+        """Remove this process's name from the rows of the run's unfinished steps.
 
-        No attempt may be under way.
+        A step's row names the process that runs the step. If the actor moves, its next node would ask that process for
+        the step's outcome. Removing the name spares that question. Call this only while no step of the run is running.
         """
         own = self.host.runner
         rows = [step.row for step in self.replay.pending if own and step.row is not None and step.row.runner == own]

@@ -27,12 +27,13 @@ _MAX_CHARACTERS: Final = 400_000
 
 @dataclass(slots=True)
 class _Sent:
-    """A call of an actor that the current attempt at a step has made.
+    """A call to an actor that a step has made in its current attempt.
 
     Attributes:
         callee: the actor and the method, as text.
         digest: the `call_digest` of the arguments.
-        changes_only_itself: the callee is durable, and its method awaits nothing.
+        changes_only_itself: whether the call can change nothing but the called actor. That is so if that actor is
+            durable, and the called method awaits nothing.
         result: the result as JSON text; empty while the call has no reply.
     """
 

@@ -150,9 +150,12 @@ class Progress:
             self._host.follow_step(run, row, [run.ticket, slot_holder(request, run).ticket], is_cancelled=True)
 
     async def late_threads(self) -> dict[asyncio.Future[None], str]:
-        """Return a future, with a display name, for each function of the run that still runs after its step ended.
+        """Find the run's step functions that are still running although their steps have ended, as after a timeout.
 
-        Functions whose grace period is over are left out.
+        Such a function is waited for only during a grace period, and is left out after that.
+
+        Returns:
+            A dict that maps a future for the end of each function to the function's name for messages.
         """
         uid = self.ledger.run.uid
         jobs = self._host.cell.shared.threads.of_steps(lambda step: step.run == uid)
@@ -209,10 +212,11 @@ class Progress:
         return ledger.run.id not in self.services.stops.pending
 
     def _can_only_fail_by_fault(self, changes: ChangeSet) -> bool:
-        """Return whether this commit is safe enough for the workflow's code to get the step's result before it ends.
+        """Return whether the workflow's code may get a step's result early, before the step's commit has finished.
 
-        Three things must hold. Only a fault, such as a crash, can make the commit fail, and no refusal by the store.
-        The commit has room for the rows of the code's next requests. And no other work waits for the actor.
+        Three things must hold. The store has no reason to refuse the commit, so that only a fault such as a crash can
+        make it fail. The commit has room for the rows of the code's next requests. And no other work waits for the
+        actor.
         """
         activation = self._host.turns.activation
         if changes.nested or activation.state is None or activation.has_written() or self._host.cell.mailbox.depth:

@@ -30,11 +30,11 @@ class ChildNotStarted(Exception):
 
 @dataclass(slots=True)
 class _Start:
-    """A child run's start that may not have been delivered yet.
+    """The status of a scheduled call that starts a child run, and that may not have been delivered yet.
 
     Attributes:
-        added: the value of `ChildStarts._clock` when the child was added.
-        failed: that clock's value when the start was last seen to fail; 0 if it was not.
+        added: when the child was requested, as a value of the counter `ChildStarts._clock`.
+        failed: that counter's value when the call was last seen to fail; 0 if no failure was seen.
         problem: the message of that failure.
     """
 
@@ -54,7 +54,10 @@ class ChildStarts:
         self._lock = asyncio.Lock()  # one step looks, and the steps behind it use what it has found
 
     def add(self, request: Request) -> None:
-        """Record a child that the code has requested, and forget the oldest children if they have ended."""
+        """Begin to track the start of a child run that the workflow's code has requested.
+
+        This also stops tracking the oldest children, as long as the code no longer waits for them.
+        """
         while self.unconfirmed and next(iter(self.unconfirmed)) not in self._ledger.replay.pending:
             self.unconfirmed.popitem(last=False)
         self._clock += 1
@@ -63,21 +66,22 @@ class ChildStarts:
     def next_order(self) -> int:
         """Return a sequence number for a step that is about to begin.
 
-        Given this number, `wait` waits for the child runs that were added before this call, and not for later ones. The
-        rows of those children must be written already.
+        Pass the number to `wait`, which then waits only for the child runs that were added before this call. The rows
+        of those children must be written before this call.
         """
         self._clock += 1
         return self._clock
 
     async def wait(self, began: int, callee: AddressableReference | None, is_wanted: Callable[[], bool]) -> None:
-        """Wait until the child runs that the code has requested before a step have started.
+        """Delay a step until the child runs that the workflow's code has requested before the step have started.
 
         Raises ChildNotStarted if such a child cannot start yet, or OrbitError.
 
         Args:
-            began: the step's number from `next_order`. The commits from before that call must be durable.
+            began: the number that `next_order` has returned for the step. All commits made before that call of
+                `next_order` must be durable by now.
             callee: the actor that the step calls, if any. A child that cannot start until new code is deployed delays
-                the step only if the child runs on this actor.
+                the step only if the child is to run on `callee`.
             is_wanted: returns whether the step should still run. If it returns False, the wait ends.
         """
         async with self._lock:

@@ -32,7 +32,10 @@ def step_key() -> str:
 
 
 def current_key() -> str:
-    """Return the `step_key()`, without recording in this process that it was read; empty outside a step."""
+    """Return the idempotency key of the running step, or "" outside a step.
+
+    Unlike `step_key()`, this does not record in this process that the step has read its key.
+    """
     call = current_call.get()
     if call is None:
         return worker_step_key.get()()
@@ -61,7 +64,10 @@ class StepCall(ActorCall):
         return self.id
 
     def add_job(self, job: Job) -> None:
-        """Ignore a thread's job: the actor does not wait for a step's threads."""
+        """Do nothing when a step starts a blocking function on a thread.
+
+        An ordinary call records the job so that its actor can wait for it. An actor does not wait for a step's threads.
+        """
 
 
 class ReceiptedStepCall(StepCall):

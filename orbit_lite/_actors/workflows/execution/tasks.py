@@ -98,7 +98,11 @@ class RunTasks:
         )
 
     def let_go(self, *, has_store_failed: bool = False) -> None:
-        """End the execution, but keep its step functions and their outcomes if a later execution can take them over."""
+        """End this execution of the run, and try to preserve the work of its steps for the run's next execution.
+
+        Step functions that still run, and outcomes that are not saved, are handed to `KeptEffects`. If no later
+        execution could take them over, they are cancelled and dropped instead.
+        """
         begun = [effect for effect in self.effects.values() if effect.has_begun]
         if self._host.engine.effects.keep(self._host.cell, begun, has_store_failed=has_store_failed):
             for effect in begun:

@@ -49,7 +49,10 @@ class Waiting:
 
     @property
     def may_have_event(self) -> bool:
-        """Whether a timeout, a signal or a child's end may be waiting for delivery to the code. Use it in a turn."""
+        """Whether a timeout, a signal or a child run's end may have occurred that the workflow's code has not got yet.
+
+        Read this only in a turn of the run's actor.
+        """
         agenda = self.agenda
         if (agenda.waits or agenda.children) and (self._notifications.unread or self._host.rows.inbox):
             return True

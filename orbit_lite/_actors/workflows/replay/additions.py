@@ -39,9 +39,9 @@ class Additions:
     def note_delivered(self, request: Request, row: StepRow) -> None:
         """Update the list `failed` when the workflow's code receives an outcome.
 
-        The list has the failed steps that a deploy has inserted, and from which the code has not gone on. An outcome
-        other than a timer's shows that its task has gone on. So the earlier failures of that task, of its ancestors and
-        of its descendants are removed.
+        The list has the steps that a deploy has inserted and that have failed, as long as the code has made no progress
+        since. If a task receives another outcome, except a timer's, the task has evidently survived its earlier
+        failures. So those are removed from the list, as are the failures of the task's ancestors and descendants.
         """
         if row.kind is StepKind.SLEEP:
             return

@@ -26,12 +26,15 @@ from orbit_lite._actors.workflows.replay.requests import Request, named
 
 
 class Reason(enum.Enum):
-    """The reason to suspect that a replayed step has matched another step's saved row, when their data differ.
+    """Why a replay suspects that it has matched a step with the saved row of a different step.
+
+    In each case, the step's data (the values in its function and arguments) differ from the row's data.
 
     Attributes:
         ORDER: another step of the same name has the row's data, so the steps may come in another order.
         DEPLOY: there was a deploy since the row was saved, and the run has several steps of this name.
-        SPARE: the row is left from the cleanup that the run did before it was retried with `force`.
+        SPARE: the row belongs to the cleanup that the run did after it had failed. The run was then retried with
+            `force`.
     """
 
     ORDER = enum.auto()
@@ -137,10 +140,11 @@ class Comparison:
         return not counts
 
     def _check_order(self, request: Request, taken: StepRow | None) -> None:
-        """Check whether an earlier step of this replay has taken the saved row that has this request's data.
+        """Check whether the saved row with this request's data was already matched with an earlier step of this replay.
 
-        The steps may then come in another order than when they were saved. That suspicion is recorded as a `Doubt` if
-        the request would run, or if there was a deploy since the row was saved.
+        If so, the steps may come in another order than when they were saved. That suspicion is recorded as a `Doubt` in
+        two cases: if the request has no saved outcome, so that its function would be called; or if there was a deploy
+        since the row was saved.
 
         Args:
             taken: the row that the request has matched instead, if any.
@@ -167,10 +171,11 @@ class Comparison:
         return (names | self._reordered.keys()) - self._history.findings.unstable
 
     def masked_names(self) -> set[str]:
-        """Return the names of the steps whose data differ from their rows even without their generated fields.
+        """Return the names of the steps whose data differ from their saved rows in fields that are not generated.
 
-        A generated field has a default factory, such as `uuid4`. It differs in every replay, which would hide the real
-        difference.
+        A generated field is a field with a default factory, such as `uuid4`, and has another value in every replay. A
+        step with such a field always differs from its row, so a real change in its other fields would go unnoticed.
+        Further replays therefore compare the returned steps without their generated fields.
         """
         names = set()
         for request, row in self.differences:
@@ -182,7 +187,7 @@ class Comparison:
 
     @property
     def doubt(self) -> Doubt | None:
-        """The most serious open suspicion that a saved row belongs to another step than it has matched, or None."""
+        """The most serious unresolved suspicion that a step was matched with another step's saved row, or None."""
         if self._reordered or self._repeated or self._history.passed_spares:
             return next(self._doubts(), None)
         return None

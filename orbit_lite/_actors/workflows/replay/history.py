@@ -109,9 +109,9 @@ class Findings:
 
     @property
     def count(self) -> int:
-        """The total number of entries in `durations`, `unstable` and `by_given_data`.
+        """The total number of entries in the sets `durations`, `unstable` and `by_given_data`, but not `reordered`.
 
-        If it has grown, a replay has learned something new about the code. `reordered` is not counted.
+        Compare it before and after a replay, to see whether the replay has learned something new about the code.
         """
         return len(self.durations) + len(self.unstable) + len(self.by_given_data)
 
@@ -262,7 +262,11 @@ class History:
         return row.program not in ("", self.program) and not self._is_accepted
 
     def _detail(self, item: Request | StepRow) -> str:
-        """Return a timer's duration or a step's data digest, which tell similar requests apart but may change."""
+        """Return the value that tells otherwise equal requests apart: a timer's duration, or a step's data digest.
+
+        This value may be different in a later replay of the same request. For a step whose data are known to differ in
+        every replay, the result is "".
+        """
         if item.kind is _SLEEP or item.kind is _WAIT:
             return item.hint
         return "" if item.name in self._unstable else self.data_of(item)
@@ -300,7 +304,7 @@ class History:
         return None
 
     def abandon(self, ids: Iterable[RequestId]) -> None:
-        """Forget rows that the code no longer asks for."""
+        """Remove saved rows from the set of unmatched rows, because the workflow's code no longer requests them."""
         for id in ids:
             self.unasked.pop(id, None)
 
@@ -389,10 +393,12 @@ class History:
     def _match_corrected(self, requests: list[Request], matches: Matches) -> None:
         """After a retry of the run, match each failed step with its row even if the step's arguments have changed.
 
-        The arguments may have been corrected, and with its old row the step keeps its `step_key()`. There are two
-        special cases. If an earlier attempt has read that key, the run pauses until `resume` confirms that the step
-        still does the same work. If no attempt has read the key, and a step of the same name has completed, the step is
-        taken for another item of a loop, and is not matched.
+        The user may have corrected the arguments. By keeping its old row, the step keeps its idempotency key,
+        `step_key()`.
+
+        If an earlier attempt has read that key, the run pauses until an operator confirms with `resume` that the step
+        still does the same work. If no attempt has read the key, and another step of the same name has completed, the
+        step is not matched. It is assumed to belong to a loop, and to be for another item than the row.
         """
         place_of = attrgetter("kind", "name", "target", "launches", "branch", "anchor")
         names = {(request.branch, request.anchor): request.name for request in requests if request.work is not None}
@@ -454,10 +460,11 @@ class History:
         return index
 
     def _match_group(self, level: _Level, key: object, group: list[Request], matches: Matches) -> None:
-        """Match requests that look alike under the rule `level` with the saved rows that have the same `key`.
+        """Match a group of requests with saved rows. Under the matching rule `level`, all of them have the same `key`.
 
-        If exactly as many such rows were originally requested at the same moment, the requests and the rows are paired
-        in order. Otherwise each request takes a row that its own task has saved.
+        The first unmatched rows may have been requested together in the original execution, as by `gather`. If their
+        number equals the number of requests, the requests and the rows are paired in order. Otherwise each request
+        takes a row that was saved for the same task.
         """
         if level not in self._indexes:
             self._indexes[level] = self._build_index(level)
@@ -522,10 +529,10 @@ class History:
         return _ANY_TIME.attributes(item), self._detail(item), item.branch
 
     def _check_claims(self, requests: list[Request]) -> None:
-        """Detect a request that fits a row exactly, after an earlier request has taken that row by a looser match.
+        """Detect a request that fits a saved row exactly, after that row was given to a request that fits less well.
 
-        For a step, record a mismatch, which pauses the run. For a timer, record the row's duration in `findings`. The
-        next replay then gives the row only to a timer of that duration.
+        If the request is a step, record a mismatch, which pauses the run. If it is a timer, record the row's duration
+        in `findings`. The next replay then gives the row only to a timer of that duration.
         """
         for request in requests:
             taken = self._loosely_taken.get(self._claim(request))
@@ -565,7 +572,10 @@ class History:
 
 
 def _has_moved(request: Request, row: StepRow) -> bool:
-    """Return whether a request has another place in the code than its row, or a timer has another duration."""
+    """Return whether the code has made a request in another task, or after another outcome, than its saved row says.
+
+    For a timer or a wait, another duration counts too.
+    """
     if request.work is None and request.hint != row.hint:
         return True
     return request.anchor != row.anchor or request.branch != row.branch

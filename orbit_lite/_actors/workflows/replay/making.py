@@ -20,15 +20,15 @@ from orbit_lite.model._limits import MOST_STEPS
 
 
 class Visit(NamedTuple):
-    """A record of where the workflow's code has created a request or a task.
+    """A record of where the workflow's code has created a task, or a request such as a step or a timer.
 
     A trial replay, which runs the code with made-up results, uses these records to detect that the code is in a loop.
 
     Attributes:
         branch: the name of the task that was running.
         place: the call stack in the user's code; see `place_in_code`.
-        position: how far the replay had come through the run's outcomes.
-        request: the new request, or None for a new task.
+        position: how far the replay had advanced in the run's sequence of saved outcomes.
+        request: the new request, or None if the code has created a task.
     """
 
     branch: str
@@ -65,9 +65,9 @@ class RequestMaker:
         self._forgotten: Request | None = None
 
     def make(self, kind: StepKind, name: str) -> Request:
-        """Create a request, which takes effect only with `submit`.
+        """Create a request for a step, a wait or a timer. The request has no effect until it is passed to `submit`.
 
-        Raises Misuse if the code has forgotten to await its last request, or the run has too many steps.
+        Raises Misuse if the workflow's code has forgotten to await its previous request, or the run has too many steps.
         """
         loop = self._loop
         if self.is_closed:
@@ -94,7 +94,10 @@ class RequestMaker:
         return request
 
     def note_visit(self, branch: Branch, request: Request | None = None) -> None:
-        """Record where in the code a branch creates a request, or a task if `request` is None."""
+        """Record the place in the workflow's code at which the task `branch` creates `request`.
+
+        If `request` is None, the task creates another task there instead.
+        """
         position = self._timeline.position
         self._loop.onsets.note_request(position)
         if self._notes_visits:
@@ -146,11 +149,10 @@ class RequestMaker:
         self._unawaited.pop(request, None)
 
     def note_lost(self, request: Request) -> None:
-        """Note that the workflow's code has dropped its last reference to a request.
+        """Record that the workflow's code has dropped its last reference to a request, to detect a missing `await`.
 
-        If the request was never awaited and is the code's newest request, its `await` was forgotten, and the next
-        `make` raises Misuse. Nothing is noted for an older request, because an exception may have unwound the code
-        before it could await that request.
+        If this is the code's newest request and it was never awaited, the next call of `make` raises Misuse. An older
+        request is ignored. The code may have meant to await it later, and been kept from that by an exception.
         """
         if request is self.newest and request in self._unawaited:
             self._forgotten = request

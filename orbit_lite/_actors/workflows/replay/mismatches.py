@@ -94,10 +94,10 @@ def is_required(row: StepRow) -> bool:
 
 
 def is_under_way(row: StepRow) -> bool:
-    """Return whether a row belongs to a step, or a wait for a signal, that has begun and not finished.
+    """Return whether a row shows a step, or a wait for a signal, that has begun and not finished.
 
-    Two kinds of rows do not count: a step that runs again because its failed run was retried, and a request that a
-    deploy has inserted before saved steps.
+    The result is False for two kinds of unfinished rows: a step that runs again because its failed run was retried, and
+    a step or wait that a deploy has inserted before steps that the run had already saved.
     """
     is_open = row.status in (StepState.STARTED, StepState.RETRYING)
     return is_open and row.kind in (StepKind.STEP, StepKind.WAIT) and not row.spent and not row.is_added

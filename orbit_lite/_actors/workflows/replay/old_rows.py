@@ -47,15 +47,16 @@ def may_lack_rows(run: RunRow, *, has_only_old_rows: bool) -> bool:
 
 
 class OldRows:
-    """Matches the requests of one replay with the rows that release 0.2.0 has saved.
+    """Matches the requests of one replay with the step rows that release 0.2.0 has saved.
 
     Args:
         old_rows: all of the run's rows from that release.
-        unasked: the rows that no request has matched yet. `History` keeps it up to date.
-        required: the unmatched rows that the code must ask for. `History` keeps it up to date, and this class adds the
-            timers that must not be missing.
+        unasked: the rows that no request has matched yet. `History` keeps this dict up to date.
+        required: the unmatched rows that the workflow's code must still request, or else the run pauses. `History`
+            keeps this dict up to date, and this class adds certain timers to it.
         timeline: the replay's time and position.
-        was_warned: whether the run has paused with the mismatch OTHER_PYTHON before.
+        was_warned: whether the run has already paused once because another version of Python may have changed the order
+            of its steps (the mismatch OTHER_PYTHON).
     """
 
     def __init__(
@@ -129,9 +130,9 @@ class OldRows:
     def _require_timer(self, request: Request) -> None:
         """If an unmatched saved timer has this sleep's name and duration, flag that timer's row as required.
 
-        The run pauses with a mismatch if the code never requests a required row. Here that would show that an earlier
-        timer was removed from the code. Release 0.2.0 identifies timers by counting them, so this sleep would have got
-        the wrong row.
+        This detects that a deploy has removed an earlier timer from the code. Release 0.2.0 identifies timers by
+        counting them, so this sleep would then be matched with the removed timer's row. The code would never request
+        the sleep's true row. Since that row is required, the run then pauses with a mismatch.
         """
         timer = self._timers.get((request.name, request.due - request.began))
         if timer is not None and id_of(timer) in self._unasked:

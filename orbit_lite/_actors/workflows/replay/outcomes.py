@@ -88,11 +88,11 @@ class Outcomes:
         return heappop(self.regular)
 
     def _came_before_additions(self, row: StepRow, pending: Collection[Request]) -> bool:
-        """Return whether the code may get a saved outcome while requests that a deploy has inserted are pending.
+        """Return whether the code may get the saved outcome in `row` while newly inserted requests are still pending.
 
-        Two things must hold. No saved outcome that the code has yet to request comes before this one. And this outcome
-        arrived before any of the inserted requests began. The code may react to the outcome by cancelling those
-        requests.
+        Those are requests that a deploy has added before the run's saved steps. Two things must hold. The code has
+        already requested every saved outcome that comes before this one. And this outcome arrived before any of the
+        inserted requests began. Delivering it first matters because the code may react by cancelling those requests.
         """
         if not row.came:
             return False

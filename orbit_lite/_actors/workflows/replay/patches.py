@@ -18,12 +18,13 @@ class Patches:
     """Decides, in one replay, whether each call of `ActorContext.patched` takes the new code path or the old one.
 
     Args:
-        rows: the saved rows against which trial replays run the code. The row of each new patch is appended, so that
-            the trials take the same paths.
-        fresh: the list of requests that have yet to be saved. The request of each new patch is appended.
+        rows: the run's saved step rows. When the code meets a patch for the first time, a row for the patch is
+            appended. Trial replays run the code again against this list, and so take the same paths.
+        fresh: the list of requests that have yet to be saved. A request is appended for each new patch, so that the
+            patch is saved too.
         maker: creates those requests.
         timeline: the replay's time and position.
-        frontier: the furthest position at which earlier executions of the run have gone on; see `History`.
+        frontier: the last position in the run's outcomes from which earlier executions have continued; see `History`.
     """
 
     def __init__(
@@ -40,10 +41,12 @@ class Patches:
         self._last: dict[str, tuple[object, bool]] = {}
 
     def applies(self, name: str, branch: Branch) -> bool:
-        """Return whether the running code takes the new path of the named patch. Raises Misuse.
+        """Return the result for a call of `ActorContext.patched(name)`: True for the new code path, False for the old.
+
+        Raises Misuse.
 
         Args:
-            branch: the task of the running code.
+            branch: identifies the workflow's task that makes the call.
         """
         here = place_in_code()
         if name not in self.starts:
@@ -56,7 +59,11 @@ class Patches:
         return answer
 
     def unknown_before(self, step: StepRow) -> str | None:
-        """Return the name of a patch that was saved before a step, but that the code has not asked about; or None."""
+        """Return the name of a patch that the run has used before `step`, but that the current code has not reached.
+
+        That is a patch whose row precedes the step's row, and for which this replay has not called
+        `ActorContext.patched`. Return None if there is none.
+        """
         saved = (row.name for row in self._rows if row.kind is StepKind.PATCH and row.number < step.number)
         return next((name for name in saved if name not in self._last), None)
 

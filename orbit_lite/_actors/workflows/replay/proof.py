@@ -100,9 +100,10 @@ async def prove(replay: Replay) -> None:
 
 
 async def _settle_doubts(replay: Replay, repeat: _Repeat) -> None:
-    """Resolve the doubts about steps whose data differ from their rows, by replaying the run again.
+    """Replay the run again, to decide whether steps whose data differ from their saved rows have got the wrong rows.
 
-    The most serious doubt that remains becomes the replay's `mismatch`.
+    If a step's data turn out to differ in every replay, as random values do, the difference means nothing. Of the
+    suspicions that remain, the most serious becomes `replay.mismatch`, which pauses the run.
     """
     comparison = replay.comparison
     if replay.mismatch is not None:  # random data may have led steps to the wrong rows

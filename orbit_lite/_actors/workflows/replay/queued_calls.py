@@ -62,9 +62,9 @@ class OwnCalls:
         methods: all methods of the actor's type.
         loop: the event loop that runs the code.
         maker: creates the requests for slots.
-        patches: records from which point on the run's calls wait for slots. So the earlier part of the run replays as
-            before, even if a deploy adds or removes a queue.
-        may_queue: whether calls may begin to wait in their queues.
+        patches: remembers the point in the run from which its calls wait for slots. A deploy may add or remove a queue,
+            and the part of the run before that point must still replay as it ran.
+        may_queue: False if no call may newly start to use a queue, as during a rolling upgrade.
     """
 
     def __init__(
@@ -88,7 +88,14 @@ class OwnCalls:
         self._may_have_slots = may_queue or bool(patches.starts)
 
     def call(self, declaration: object, body: Body) -> Awaitable[Any]:
-        """Run the body of one of the actor's workflows, in a slot of its queue if it needs one."""
+        """Return an awaitable that runs a workflow method which the code has called on its own actor.
+
+        If that workflow has a queue, the awaitable may first wait for a slot in the queue.
+
+        Args:
+            declaration: the object by which `@workflow` identifies the called method.
+            body: starts the method's code.
+        """
         if not self._may_have_slots:
             return body()
         if declaration is self._main_declaration and not _is_in_method.get():
@@ -99,9 +106,10 @@ class OwnCalls:
         return self._run_in_slot(self._maker.make(StepKind.SLOT, method.name), body)
 
     def _method_of(self, declaration: object) -> Method | None:
-        """Return the method that a use of `@workflow` has declared, or None if a subclass overrides that method.
+        """Return the actor's workflow method that `declaration`, an object which `@workflow` has created, identifies.
 
-        An overridden workflow is called through `super()`, as a part of the workflow that overrides it.
+        Return None if a subclass overrides that method. The overridden method is then being called through `super()`,
+        and counts as a part of the workflow that overrides it.
         """
         for method in self._methods.values():
             if getattr(method.function, DECLARATION, None) is declaration:
@@ -132,7 +140,7 @@ class OwnCalls:
 
 
 async def _run_main(body: Body) -> Any:
-    """Run the body of the run's own method."""
+    """Run the workflow method with which the run was started, and flag in a context variable that it is running."""
     _is_in_method.set(True)
     try:
         return await body()

@@ -272,7 +272,10 @@ class Replay:
             )
 
     def _match(self, requests: list[Request]) -> None:
-        """Find the saved rows of new requests, queue each request by its row, and record any mismatch."""
+        """Match the code's new requests with their saved rows, and record any mismatch.
+
+        Depending on its row, each request then gets its saved outcome, or waits to be run; see `_take_up`.
+        """
         rows = self.history.match(requests)
         for request in requests:
             row = rows.get(request)
@@ -319,10 +322,12 @@ class Replay:
         return self.timeline.latest
 
     def _resume(self, request: Request, row: StepRow) -> dict[Request, None]:
-        """Attach the saved row of an unfinished or cancelled step to its request.
+        """Attach the saved row of an unfinished or cancelled step to its request, and classify the request.
 
         Returns:
-            The collection to which the caller must add the request: the pending, delayed or cancelled requests.
+            The collection to which the caller must add the request. It is `_losers` if the step was cancelled, `held`
+                if the step must wait until the code has caught up with the run's other saved steps, and otherwise
+                `pending`.
         """
         request.row = row
         has_other_duration = request.work is None and row.due and row.hint != request.hint
@@ -398,9 +403,11 @@ class Replay:
     def _try_to_arrive(self) -> None:
         """Check whether changed code has caught up with the run's saved steps, and if so, let the run go on normally.
 
-        Going on means that `is_behind` is cleared, and that the requests which were delayed meanwhile may start.
-        Nothing happens while the code waits for newly inserted requests, after which it may still reach further saved
-        steps. If the code can no longer reach a step that it must reach, `mismatch` is set.
+        In that case `is_behind` is cleared, and the requests that were delayed until then may start. If the code can no
+        longer reach a saved step that it must reach, `mismatch` is set instead.
+
+        Neither is decided while the code waits for requests that a deploy has inserted. Once those have ended, the code
+        may still reach further saved steps.
         """
         if self.mismatch is not None:
             return
@@ -420,7 +427,10 @@ class Replay:
             self.history.abandon([id for id, row in self.history.unasked.items() if not row.is_spare])
 
     def shortfall(self) -> Mismatch | None:
-        """Return a mismatch for something that the run has saved and the code has not done so far, or None."""
+        """Return a mismatch if the replayed code has so far left out something that the run did earlier, or else None.
+
+        An example is a saved step that the code has not requested.
+        """
         if self.history.required:
             row = next(iter(self.history.required.values()))
             return Mismatch(f"the run has saved the {named(*id_of(row))}, but the code {self._activity()} instead")
@@ -472,7 +482,10 @@ class Replay:
         return error.args[0] if isinstance(error, StartOver) else None
 
     def note_failure(self, run: RunRow, error: BaseException) -> None:
-        """Record in a failed run's row at which position the failure began, and whether it involves a timeout."""
+        """Record in a failed run's row where the failure began, and whether a TimeoutError is among its causes.
+
+        The place is a position in the run's sequence of outcomes. A retry of the run continues from there.
+        """
         errors = chain_of(error)
         run.failed_at = 1 + self.loop.onsets.onset_of(errors, self.timeline.position)
         run.has_timed_out = any(isinstance(link, TimeoutError) for link in errors)

@@ -188,9 +188,12 @@ def _open_sequence(value: object, base: Any) -> _Opened:
 
 
 def _open_record(record: object, layout: Layout, ignored: Container[str]) -> _Opened:
-    """Return a text for a record, and those of its fields that differ from their defaults and are not `ignored`.
+    """Split a record, such as a dataclass instance, into the parts that go into the digest of a step's data.
 
-    The text omits the name of the record's class, so that the class may be renamed.
+    Returns:
+        A text that stands for the record itself; and the record's fields as (name, value) pairs. The text omits the
+            name of the record's class, so that the class may be renamed. Fields that are in `ignored`, or have their
+            default value, are left out.
     """
     attributes = layout.attributes_of(record)
     parts = []

@@ -64,7 +64,10 @@ class Branch:
 
 
 def _summary(value: Any, depth: int) -> object:
-    """Return a bounded sample of the texts and numbers in a value, or of a coroutine's name and arguments."""
+    """Reduce a value to a small nested list of the strings and numbers in it, for the digest that identifies a task.
+
+    For a coroutine, its name and its arguments are used. Long strings, long collections and deep nesting are cut off.
+    """
     cls = type(value)  # `isinstance` would ask the object, which may be a lazy proxy
     if issubclass(cls, str):
         return value[:_MAX_TEXT]
@@ -90,7 +93,10 @@ def _summary(value: Any, depth: int) -> object:
 
 
 def lineage(branch: str) -> list[str]:
-    """Return the names of a branch's ancestors, the oldest first, and then its own name."""
+    """Return the names of a task's ancestors, from the workflow's main task down, followed by the task's own name.
+
+    For example, the name "0 2 1" gives ["0", "0 2", "0 2 1"].
+    """
     return list(accumulate(branch.split(), "{} {}".format))
 
 

@@ -43,10 +43,10 @@ class Block(NamedTuple):
 
     Attributes:
         start: the index of an instruction, which identifies the block within its function.
-        is_cleanup: whether the block is a `finally`, or an `except` that always re-raises. A cancellation that reaches
-            a task late waits until such a block has finished.
-        was_cleanup: whether the block was cleanup by the rules of release 0.3.0, which still apply when a cancellation
-            that it has saved is replayed.
+        is_cleanup: whether the block is a `finally`, or an `except` that always re-raises. If a task enters such a
+            block while its cancellation is already on the way, the cancellation waits until the block has finished.
+        was_cleanup: whether release 0.3.0 counted the block as cleanup. This value is used instead of `is_cleanup` to
+            replay a cancellation which that release has saved.
     """
 
     start: int

@@ -22,9 +22,10 @@ class Ending:
         self._shielded: dict[Task, None] = {}
 
     def cancel_some(self) -> bool:
-        """Cancel the outermost of the tasks that may be cancelled now. Return False if there is no such task.
+        """Cancel the leftover tasks that can safely be cancelled now. Return False if there is no such task.
 
-        A cancelled task may forward the cancellation to the tasks that it awaits.
+        A task is skipped if one of its ancestors is cancelled in this call, since the ancestor may forward the
+        cancellation to the tasks that it awaits.
         """
         due = self._sort_changed()
         if not due and all(task.step is None or task.step.done() for task in self._shielded):

@@ -246,7 +246,10 @@ class WorkflowLoop(CustomLoop):
         return False
 
     def _cancel_deferred(self) -> bool:
-        """Deliver the deferred cancellations of one task that has left its cleanup. Return False if there is none."""
+        """Cancel one task whose cancellation was postponed until the end of a cleanup block, such as `finally`.
+
+        Return False if no task with a postponed cancellation has left its block yet.
+        """
         while self._deferring:
             task = next(iter(self._deferring))
             del self._deferring[task]
@@ -397,9 +400,10 @@ class WorkflowLoop(CustomLoop):
         return parent.fork(coro)
 
     def convert_set(self, futures: set[Any]) -> set[Any]:
-        """Return a set of futures from `asyncio.wait` as a set that iterates in the order of their creation.
+        """Convert a set of futures that `asyncio.wait` returns to a set that iterates in the order of their creation.
 
-        In a run that release 0.2.0 has begun, a set of tasks is returned unchanged.
+        The exception is a run that was started under release 0.2.0. There, a set that contains only tasks is returned
+        unchanged.
         """
         if not self._has_order and all(isinstance(future, Task) for future in futures):
             return futures

@@ -10,7 +10,10 @@ import sys
 
 
 class Onsets:
-    """Records the position in a run at which each exception of the workflow's code first appeared."""
+    """Records when each exception first appeared in a workflow's code, to find where a run's failure began.
+
+    The moment is recorded as a position in the run's sequence of outcomes, such as the results of its steps.
+    """
 
     def __init__(self) -> None:
         #: By an exception's id: its position, and the exception itself, so that the id is not reused.
@@ -38,7 +41,10 @@ class Onsets:
             self._cancelled = position
 
     def note_cancel(self, position: int) -> None:
-        """Record that a task now gets a cancellation that it has deferred since `position`."""
+        """Record that a task now gets a cancellation that was postponed while the task was in a cleanup block.
+
+        `position` is the point in the run's sequence of outcomes at which the cancellation was requested.
+        """
         self._cancelled = min(position, self._cancelled or position)
 
     def onset_of(self, errors: list[BaseException], position: int) -> int:
