@@ -192,9 +192,9 @@ class ActorCall:
     def identify(self) -> str:
         """Return the call's id. If the call has no id yet, first derive it from the id of the enclosing call.
 
-        The enclosing call is the call whose method makes this call. When that method runs again, its calls therefore
-        get the same ids again. If it calls the same method of the same actor several times, a counter in the id tells
-        these calls apart.
+        The enclosing call is the call whose method makes this call. If the enclosing call is repeated, the calls that
+        its method makes get the same ids as before. A counter in the id distinguishes several calls of the same method
+        of the same actor.
 
         Return "" if no enclosing call has an id either. Such a call needs no id, because nobody can repeat it.
         """
@@ -223,7 +223,7 @@ class ActorCall:
 
     @property
     def needs_cluster(self) -> bool:
-        """Whether the call waits on this node for the cluster: for its actor's home, or for a commit."""
+        """Whether the call is waiting on this node until its actor is assigned a node, or a commit is durable."""
         return self.stage in _BY_CLUSTER and self.away is None
 
     def rewind(self, arguments: JsonText | tuple[Json, ...]) -> None:
@@ -237,7 +237,11 @@ class ActorCall:
             self.attempt = max(self.attempt, Attempt.AGAIN)
 
     def enter(self, stage: Stage) -> None:
-        """Begin a stage in which `cut` cancels the running task. Check `was_cut` when the stage ends."""
+        """Move the call to `stage`, and remember the running task as the task that executes the call.
+
+        If `cut` ends the call early during this stage, it cancels that task. When the stage ends, call `was_cut` to
+        find out whether that has happened.
+        """
         task = self.task = asyncio.current_task(self.loop)
         self.stage = stage
         self._cancels = 0 if task is None else task.cancelling()
@@ -248,14 +252,20 @@ class ActorCall:
         self.parent = self.caller = self.task = None  # else such tasks could build an endless chain of calls
 
     def take_turn(self, refusal: OrbitError | None = None) -> bool:
-        """Give the waiting caller its turn, or the reason why it gets none. Return False if it no longer waits."""
+        """Wake the task that waits for this call's turn in the mailbox. Return False if no task waits any more.
+
+        Without `refusal`, the call may now run. Otherwise `refusal` is the error with which the call is refused.
+        """
         if self.turn is None or self.turn.done():
             return False
         self.turn.set_result(refusal)
         return True
 
     async def wait_for(self, commit: asyncio.Future[None], stage: Stage) -> None:
-        """Delay the call's reply (stage SAVING) or its start (HELD) until a commit is durable. Raises OrbitError."""
+        """Make this call wait until `commit` is durable. Raises OrbitError if the commit fails.
+
+        `stage` says what is delayed: SAVING delays the call's reply, and HELD delays its start.
+        """
         if self.stage is not RUNNING:  # else its task is known
             self.enter(stage)
         self.stage = stage
@@ -293,7 +303,10 @@ class ActorCall:
         return None
 
     def refuse_circle(self) -> None:
-        """Raise InvocationFailed (FAILED_PRECONDITION, not executed) if the actor would wait for itself."""
+        """Refuse this call if it goes to an actor that is itself waiting for this call, which would be a deadlock.
+
+        Raises InvocationFailed (FAILED_PRECONDITION, not executed) in that case.
+        """
         circle = self.circle()
         if circle is not None:
             reason = f"the actor would wait for itself: {' → '.join(map(str, circle))}"

@@ -308,9 +308,10 @@ class Dispatcher:
     def pass_on_at_once(
         self, reference: AddressableReference, method: str, call_id: str, timeout: float | None, pass_on: PassOn
     ) -> Awaitable[JsonText] | None:
-        """Forward a call whose actor is known to be on another node, or return None if it needs `handle`.
+        """Forward a call on a fast path, if its actor is known to be on another node; see `PassingHandler`.
 
-        This is a fast path; see `PassingHandler`.
+        Return an awaitable of the call's result. Return None if the fast path does not apply. The caller must then pass
+        the call to `handle`.
         """
         if reference in self._cells or not FAST or self._is_draining or self._gate is not None:
             return None
@@ -339,7 +340,10 @@ class Dispatcher:
             self._in_flight.remove_forwarded(call)
 
     def hold(self) -> None:
-        """Block new calls to `handle` until `let_in`. Transactions continue."""
+        """Make new calls from peers and clients wait until `let_in` is called.
+
+        Calls that belong to a transaction do not wait.
+        """
         self._gate = asyncio.Event()
 
     def let_in(self) -> None:
@@ -476,7 +480,10 @@ class Dispatcher:
     async def _run_on_probation(
         self, probation: Probation, call: ActorCall, cell: Cell, give: Callable[..., Any], sink: _AnySink | None
     ) -> Any:
-        """Run a retried call under `Probation`, because an earlier attempt may have crashed its node."""
+        """Run a retried call whose earlier attempt may have crashed a node.
+
+        `probation` either refuses the call, or watches it so that a further crash can be blamed on it.
+        """
         try:
             await probation.admit(call, is_busy=bool(cell.mailbox.current or cell.mailbox.holder))
             if self._cells.get(cell.reference) is not cell or not cell.may_run():
@@ -560,10 +567,11 @@ class Dispatcher:
         return call.ending is None and self._loop.time() < call.deadline
 
     async def _back_off(self, call: ActorCall, error: OrbitError, retries: Retries, *, had_cell: bool) -> None:
-        """Wait until the cluster may have another home for the actor, or raise the error that ends the call.
+        """Handle a failed call: pause before its next attempt, or raise the error that ends the call.
 
-        Only a call that has failed on its way to the actor is retried. An error of the actor's cell, or of the first
-        search for its home, is final.
+        The pause gives the cluster time to assign the actor to another node. Only a call that has failed on its way to
+        the actor is retried. The error is final if it comes from the actor's cell on this node, or from the first
+        lookup of the actor's node.
         """
         call.has_met_outage |= has_met_outage(error)  # a later attempt may only run out of time
         was_sent = call.away is not None and call.stage is not Stage.RUNNING
@@ -708,7 +716,10 @@ class Dispatcher:
         return await self._noting(self._queries.answer(query, limit))
 
     async def _call_in_transaction(self, request: InvocationRequest, timeout: float | None) -> JsonText:
-        """Make a call of a transaction that this node coordinates; see `transactions.driver.Call`."""
+        """Make an actor call for a transaction that this node coordinates, and return the result as JSON text.
+
+        The actor may be on any node. A failed call is retried within its time limit, if the error allows that.
+        """
         loop = self._loop
         retries = None
         left = self._time_limit(request.reference) if timeout is None else timeout
@@ -731,18 +742,18 @@ def _sent(call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: fl
 
 
 def is_new_work() -> bool:
-    """Return whether the running code is outside any running actor method.
+    """Return whether an actor call made now would be new work, instead of a part of a running actor method.
 
-    A draining node refuses the calls of such code.
+    A draining node refuses new work.
     """
     call = current_call.get()
     return call is None or call.is_over
 
 
 def _follows_actor(call: ActorCall, error: OrbitError) -> bool:
-    """Return whether a call failed before it began because its actor cannot run here now.
+    """Return whether `error` means that a call has not begun, and that its actor cannot run on this node now.
 
-    If so, also reset the call, so that it can look for the actor again.
+    If so, also reset the call, so that it can look for the actor's node again.
     """
     if not isinstance(error, LeaseExpired | StorageError | IndexNotReady) or call.stage in (
         Stage.RUNNING,

@@ -46,21 +46,24 @@ def origin_of(call_id: str) -> str:
 
 
 def is_from_accepted_work(call_id: str) -> bool:
-    """Return whether the id is that of a scheduled call, or of a call that a step or a scheduled call has caused."""
+    """Return whether a call id belongs to work that the cluster has saved and must finish.
+
+    That is so for a scheduled call, and for each call that a scheduled call or a workflow step has caused.
+    """
     return bool(origin_of(call_id)) or is_scheduled(call_id)
 
 
 def reservation_id(call_id: str) -> str | None:
-    """Return the id under which a call's idempotency key is reserved, or None if the call has no key."""
+    """Return the id of the saved entry that marks a call's idempotency key as used; None if it has no such key."""
     match = _KEYED.fullmatch(call_id) if call_id.startswith("=") else None
     return None if match is None else match[1]
 
 
 def read_method_note(text: str | None) -> tuple[str, str]:
-    """Parse the note that is saved with a call's result, or with the reservation of its idempotency key.
+    """Parse a saved note that says which method a call has run, and which classes wrote its result.
 
-    The note is the method's name in double quotes, followed by a stamp: a text that says which classes wrote the
-    result.
+    The note is saved with the call's result, or with the entry that marks its idempotency key as used. It consists of
+    the method's name in double quotes, followed by a stamp: a text that identifies the version of the result's classes.
 
     Returns:
         The method's name and the stamp. Earlier releases saved no such note. For their data, the name is "" and the

@@ -69,14 +69,15 @@ class Mailbox:
 
     Args:
         capacity: how many calls may wait behind the running call.
-        capacity_bytes: the memory that the waiting calls may hold together. A single call may hold more.
-        system_methods: tells which calls bring no new work, and so may exceed the capacity.
+        capacity_bytes: the memory that the waiting calls may take together. A call that waits alone may take more.
+        system_methods: tells which calls only continue work that is already saved. They may exceed the capacity.
 
     Attributes:
         holder: the transaction that has locked the actor.
-        is_moving: the actor is leaving this node, so only the holder's calls get a turn. The mailbox then becomes IDLE
-            while calls wait, and `retire` must follow at once.
-        holds_readers: new read-only calls wait too, so that the running read-only calls come to an end.
+        is_moving: the actor is leaving this node, so only the calls of `holder` may still begin. When they are done,
+            the mailbox becomes IDLE even if other calls wait. `retire` must then be called at once.
+        holds_readers: new read-only calls must wait instead of joining the running read-only calls, so that the actor
+            eventually becomes free.
     """
 
     __slots__ = (
@@ -167,9 +168,10 @@ class Mailbox:
         return False
 
     def _is_new_work(self, call: ActorCall) -> bool:
-        """Return whether a call counts against the mailbox's capacity.
+        """Return whether a call brings new work, and so counts against the mailbox's capacity.
 
-        It does not if a step or a scheduled call has made it, or if it only drives, awaits or stops such work.
+        Workflow steps and scheduled calls are already saved, so the calls that they make are not new work. Neither is a
+        call that only continues, awaits or stops saved work, such as a workflow run.
         """
         if call.is_accepted or self._system_methods.serves_accepted_work(call.method):
             return False
@@ -190,9 +192,11 @@ class Mailbox:
 
     @property
     def has_plain_calls(self) -> bool:
-        """Whether a call here could be in a deadlock that the rule for transactions (the older wins) cannot break.
+        """Whether this actor could be part of a deadlock that only the deadlock detector can break.
 
-        That is a running or waiting call outside any transaction, or a lock of a transaction that cannot be aborted.
+        A conflict between transactions needs no detector, because the older transaction aborts the younger. That rule
+        does not help if a running or waiting call belongs to no transaction. Nor does it help if the actor is locked by
+        a transaction that older ones may not abort.
         """
         if self.current is not None if self.holder is None else self.holder.id.startswith(PROTECTED):
             return True
@@ -296,7 +300,10 @@ class Mailbox:
         return True
 
     def restart(self) -> None:
-        """End the running call's turn and the lock, and deactivate even if calls wait; `retired` must follow."""
+        """Begin to deactivate the actor, even if calls wait. Call `retired` when the deactivation has finished.
+
+        This ends the turn of the running call, and releases a transaction's lock on the actor.
+        """
         if self.state not in (BUSY, MailboxState.LOCKED):
             raise self._illegal("restart")
         self.current = self.holder = None
@@ -337,7 +344,10 @@ class Mailbox:
         return self._run(following)
 
     def _join(self) -> ActorCall | None:
-        """Give the turn to the next call of the transaction that holds the actor."""
+        """Let the next waiting call of the transaction that has locked the actor run, and return that call.
+
+        Return None if no call of that transaction waits. The actor then stays locked.
+        """
         if self._joining:
             self._joining -= 1
             return self._run(next(call for call in self._rivals if call.transaction == self.holder))

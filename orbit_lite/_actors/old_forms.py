@@ -32,12 +32,12 @@ def give_values(instance: Any, method: str) -> None:
 class AsText:
     """Wraps a user's handler or invoker, so that one of its methods always returns JSON text.
 
-    Methods written for earlier releases return plain values, which this wrapper encodes. The method's return annotation
-    tells which kind it is: `Json` means values, and `JsonText` or `str` means text. Without such an annotation, the
-    method's first result other than None decides.
+    A method that was written for an earlier release returns plain values, which this wrapper encodes. A newer method
+    returns JSON text itself. The return annotation tells the two apart: `Json` means plain values, and `JsonText` or
+    `str` means text. Without such an annotation, the method's first result other than None decides.
 
-    If a method that returns text returns a plain value for once, only that value is encoded. Its later results still
-    count as text.
+    A method that is known to return text may still return a plain value now and then. The wrapper encodes that value,
+    but goes on treating the method as one that returns text.
     """
 
     def __init__(self, given: Any, method: str) -> None:

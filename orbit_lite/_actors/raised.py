@@ -47,7 +47,10 @@ _RELEASED_AS = {
 
 
 class Cut(str):
-    """A text that replaces a value of an exception, because the value was too large or had no JSON form."""
+    """A text that stands in for an argument or attribute of an exception when the exception is encoded.
+
+    It is used if the real value is too large, or has no JSON form.
+    """
 
     __slots__ = ()
 
@@ -137,10 +140,11 @@ def _cut(value: object) -> tuple[str, str]:
 
 
 def _annotation(cls: type, how: str) -> Any:
-    """Return the type by which a value of the exception class `cls` is converted to and from JSON.
+    """Return the type to use for converting an argument or attribute of an exception to and from JSON.
 
-    `how` is an entry of `_FORMS`: the name of a plain type, or a dot and the name of an annotated attribute or
-    constructor parameter.
+    `cls` is the exception's class. `how` is the label that is sent with the value, under the key `_FORMS`. The label is
+    either the name of a plain type, or ".name". The form ".name" means the type with which `cls` annotates its
+    attribute or constructor parameter `name`.
     """
     if not how.startswith("."):
         return _TYPES.get(how, Any)

@@ -76,7 +76,10 @@ class _Durable(Protocol[_State]):
 
 
 class _Transact(Protocol):
-    """The type of `ActorAccess.transact` as an argument of `step`. mypy cannot solve the real signature there."""
+    """A simplified type of `ActorAccess.transact`, for when that method is passed to `step` as its function.
+
+    mypy cannot infer the type variables of the real signature in that position.
+    """
 
     def __call__(self, function: Any, *args: Any, id: None = ..., timeout: None = ...) -> Awaitable[Any]: ...
 
@@ -424,9 +427,10 @@ class ActorAccess:
         The loop raises CursorExpired or SubscriberTooSlow if it would miss an event.
 
         Args:
-            after: a cursor to continue from, or "now" for only new events. None begins with the oldest event that is
-                kept.
-            drafts: also give the actor's drafts, with None as their cursor.
+            after: the cursor of the event after which to continue, or "now" for only new events. None begins with the
+                oldest event that the actor still keeps.
+            drafts: also yield the actor's drafts, the unsaved values that it sends with `context.draft`. Their cursor
+                is None.
         """
         if not isinstance(actor, Proxy | ActorRef):
             raise Misuse(f"events takes what `actor(…)` returns, not {type(actor).__name__}")

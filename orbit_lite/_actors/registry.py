@@ -261,7 +261,10 @@ class ActorRegistry:
         return added[-1]
 
     def _register_here(self, cls: type, given: Mapping[str, Any]) -> None:
-        """Register an actor class without calling `on_register`, because every shard registers this class itself."""
+        """Register an actor class on this shard only, without calling the `on_register` callback.
+
+        Use this for a class that every shard of the node registers by itself.
+        """
         self._add(cls, given, None)
 
     def _add(
@@ -330,8 +333,8 @@ def _home(cls: type) -> str:
 def _prepare_method(owner: str, methods: Mapping[str, Method]) -> Method:
     """Build the method by which an actor serves the prepare phase of a two-phase commit.
 
-    That method takes the transaction's name and a list of [method, data] operations. It runs them, and their changes
-    are saved as prepared.
+    The built method takes the transaction's name, and a list of operations. Each operation is a pair of a method's name
+    and its JSON arguments. The operations are run, and their changes are saved as prepared, not yet as committed.
     """
 
     async def prepare(instance: Any, transaction: str, operations: Sequence[tuple[str, Json]]) -> None:

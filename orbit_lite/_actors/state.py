@@ -297,10 +297,11 @@ class StateCodec:
         return with_stamp(pack(fields, len(self._type.upgrades), run), self._stamp)
 
     def _checked(self, form: Conversion, state: Any, written: bytes, last: bytes | None) -> bytes:
-        """Check that decoding and encoding `written` gives the same bytes again. Return the bytes to save.
+        """Check that decoding `written` and encoding the result gives the same bytes. Return the bytes to save.
 
-        The bytes differ if a constructor of the state's classes changes the fields that it gets. The state is then
-        encoded again with the flag `is_verbatim`, which makes each read undo such changes.
+        The bytes differ if the constructor of a class in the state modifies the field values that it gets. In that
+        case, the state is encoded again with the flag `is_verbatim`. When a state with this flag is decoded, its fields
+        are set back to their saved values after the constructors have run.
 
         Raises BadState if the state cannot be read back unchanged.
         """

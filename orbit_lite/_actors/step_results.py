@@ -38,7 +38,10 @@ def write_step_result(value: object, form: Form | None, name: str) -> str:
 
 
 def _floats_as_texts(value: Any, name: str, depth: int) -> Any:
-    """Return a copy of a JSON value in which NaN and the infinities are texts, each with a note that it is a float."""
+    """Return a copy of a JSON value in which NaN and the infinities, which JSON cannot hold, are strings.
+
+    Each such string carries a note that it stands for a float, so that it can be converted back.
+    """
     value = as_builtin(value)
     if isinstance(value, float) and not math.isfinite(value):
         return noted(float.__repr__(value), _FLOAT, Run(RESULT))

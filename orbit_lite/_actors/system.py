@@ -285,8 +285,9 @@ class ActorSystem(Dispatcher):
         The calls that wait for an actor follow it to its new node. This method waits a few seconds, and returns how
         many actors have left by then. An actor that is still busy is not counted, and leaves once it is free.
 
-        During those seconds, new read-only calls must wait, so that the running read-only calls can come to an end.
-        Afterwards they may run again. The running call may be a long stream, or may itself be waiting for them.
+        During those seconds, new read-only calls must wait. Otherwise they could overlap forever, and the actor would
+        never be free. They are not delayed for longer, because a running call may be a long stream, or may itself be
+        waiting for one of the delayed calls.
         """
         moves = {}
         for reference in references:
@@ -307,7 +308,11 @@ class ActorSystem(Dispatcher):
         return sum(move.done() for move in moves.values())
 
     async def reactivate(self, references: Sequence[AddressableReference]) -> None:
-        """Deactivate actors, the busy ones after their running call or transaction. They keep their waiting calls."""
+        """Deactivate actors, so that their next call activates them anew.
+
+        A busy actor is deactivated after its running call or transaction. The calls that wait for it do not fail, but
+        run in the new activation.
+        """
         cells = filter(None, map(self._cells.get, references))
         while True:
             batch = list(islice(cells, HOOKS_AT_ONCE))
@@ -319,9 +324,10 @@ class ActorSystem(Dispatcher):
             await self._population.retire(cell for cell in batch if cell.may_run())
 
     async def _read_again(self, references: Sequence[AddressableReference]) -> None:
-        """Make actors reload their records, which may have changed or gone back to an earlier version.
+        """Make actors reload their saved records, which may have changed or gone back to an earlier version.
 
-        An actor with workflows is deactivated only if its record really differs, so that no step is interrupted.
+        An actor reloads its record by being deactivated. That would interrupt its workflow steps. So an actor with
+        workflows is deactivated only if its saved record really differs from what it has in memory.
         """
         cells = list(filter(None, map(self._cells.get, references)))
         with_workflows = self.registry._workflows.programs
@@ -386,11 +392,12 @@ class ActorSystem(Dispatcher):
                     await self._population.leave_where(lambda _: True)
 
     async def give_way(self, limit: float = 0.0) -> int:
-        """End the actors that this node may not run any more: cut off their calls, and deactivate them.
+        """Deactivate the actors that this node may not run any more, and fail their unfinished calls.
 
         Args:
-            limit: the seconds until other nodes may run them, and so the time for `on_deactivate`. With 0, others may
-                run them already, so `on_deactivate` is skipped: what it would save is out of date.
+            limit: the seconds that remain until other nodes may run these actors. Their `on_deactivate` hooks get this
+                much time. With 0, other nodes may be running the actors already. The hooks are then skipped, because
+                they would save outdated data.
 
         Returns:
             The number of such actors.
@@ -429,8 +436,8 @@ class ActorSystem(Dispatcher):
 
         Args:
             timeout: the seconds to wait for the running steps.
-            has_successors: whether other nodes can take over this node's actors. If so, an actor whose runs would have
-                to wait for their next step is moved to another node.
+            has_successors: whether other nodes can take over this node's actors. If so, an actor is moved to another
+                node when its runs cannot go on here, because this node no longer starts their next steps.
         """
         workflows = self._workflows.load()
         workflows.begin_no_steps()
@@ -442,10 +449,11 @@ class ActorSystem(Dispatcher):
         return ActorsDrained(finished, cut)
 
     async def drain(self, timeout: float) -> ActorsDrained:
-        """Refuse new calls, give in-flight calls `timeout` seconds, cut off the rest, and deactivate all actors.
+        """Shut down: refuse new calls, wait for the calls in flight, and then deactivate all actors.
 
-        New calls fail with DrainingError; calls from running methods are still served. `on_deactivate` has its own time
-        limit in addition. Streams are cut off after two seconds.
+        New calls fail with DrainingError, unless a running actor method makes them. Calls that have not ended after
+        `timeout` seconds are cancelled. Streams are cancelled after two seconds. The `on_deactivate` hooks have a time
+        limit of their own, in addition to `timeout`.
         """
         self._is_draining = self._population.keeps_homes = True
         self._subscribers.close()
@@ -482,7 +490,10 @@ class ActorSystem(Dispatcher):
         return ActorsDrained(max(0, finished - streams), cut + streams, deactivated)
 
     async def _quiet(self, timeout: float) -> None:
-        """Wait at most `timeout` seconds for the calls here. Streams need not ever end, so they get only a moment."""
+        """Wait at most `timeout` seconds for the calls on this node to end.
+
+        A streaming call might never end by itself, so streams are cancelled after `STREAM_GRACE` seconds.
+        """
         self._workflows.drain()
         self._shared.threads.dismiss_steps()
         await self._workflows.engine.batcher.close()
@@ -588,13 +599,16 @@ def _queue_class() -> type:
 
 
 def _host_queues(registry: ActorRegistry, batcher: Batcher) -> dict[type, Callable[[], object]]:
-    """Register the built-in actor type that implements workflow queues, now or once the registry gets a queue.
+    """Register the built-in actor type that implements workflow queues.
+
+    If no registered workflow has a queue yet, the type is registered later, as soon as one does.
 
     Each queue actor needs the `batcher` of its own actor system. The registry cannot supply it, because several systems
     may share one registry. So each system creates its queue actors with a factory of its own.
 
     Returns:
-        A dict for `Hooks.makers`. When the type is registered, the dict gets that factory under the type's class.
+        A dict of factories by actor class, for `Hooks.makers`. It is empty until the type is registered, and then gets
+        the factory for queue actors.
     """
     watchers = registry._catalog.watchers
     queues = registry._workflows.queues
@@ -618,9 +632,10 @@ async def _check_records(cells: Sequence[Cell]) -> None:
 
 
 def _is_elsewhere(cell: Cell) -> bool:
-    """Return whether an actor that has no ownership epoch now belongs to another node.
+    """Return whether an actor on this node now belongs to another node.
 
-    The result is False for actors with an epoch, which `give_way` handles.
+    This covers only actors that were placed here without an epoch (ownership number). For an actor with an epoch the
+    result is always False, because `give_way` removes such actors.
     """
     return not cell.epoch and not cell.may_run()
 

@@ -48,12 +48,13 @@ def is_accepted_work() -> bool:
 
 
 def has_spare_time(request: InvocationRequest, timeout: float) -> bool:
-    """Return whether the sender of a call has added `SPARE` seconds (a day) to its time limit.
+    """Return whether the sender of a call has added `SPARE` seconds (a day) to the call's time limit.
 
-    A sender does that so that it can enforce and extend the true limit itself. It does so only for the calls of
-    transactions, steps and scheduled calls.
+    The sender adds them so that the receiver never times the call out. The sender then enforces the true limit itself,
+    and can extend it. This is done only for the calls of transactions, workflow steps and scheduled calls.
 
-    The deadline of an enclosing call may have shortened the limit again. So any limit above half of `SPARE` counts.
+    The deadline of an enclosing call may have shortened the padded limit on the way. So every limit above half of
+    `SPARE` is taken to be padded.
     """
     return timeout > SPARE / 2 and (request.transaction is not None or is_from_accepted_work(request.call_id))
 
@@ -67,9 +68,11 @@ class Probes:
         self._slots = asyncio.Semaphore(_MAX_PROBES)
 
     async def ask(self, probe: Callable[[], Awaitable[bool]], patience: float) -> bool:
-        """Send a probe when a slot is free, and return its answer: whether the call waits.
+        """Ask another node whether a call is waiting there, by awaiting `probe()`. Return the answer.
 
-        If no slot is free within `patience` seconds, return True: with so many long calls, this call presumably waits.
+        Only a limited number of probes may be under way at once. If this probe does not get its turn within `patience`
+        seconds, return True without asking. The node then has so many slow calls that this call is presumably waiting,
+        too.
         """
         try:
             async with asyncio.timeout(patience):
@@ -148,8 +151,9 @@ class Waits:
     async def send(self, call: ActorCall, send: Callable[..., Awaitable[JsonText]], timeout: float) -> JsonText:
         """Send a call to another node, and enforce the call's time limit on this node.
 
-        This node may have to extend the limit of a watched call, but cannot change a limit that it has sent. So such a
-        call is sent with `SPARE` extra seconds.
+        If this object watches the call, it may have to extend the call's limit later. But a limit that was sent to
+        another node cannot be changed. So a watched call is sent with `SPARE` extra seconds (a day), and only this node
+        enforces its true limit.
         """
         limit = asyncio.timeout(timeout if call in self.calls else None)
         if call in self.calls:

@@ -107,21 +107,22 @@ class Surroundings:
 
     @property
     def max_accepted(self) -> int:
-        """The limit on how many workflow steps, or scheduled calls, of one kind may run at once.
+        """The limit on how many scheduled calls, or workflow steps that change actors, may run at once on this node.
 
-        It is a fraction of the node's limits on actors and on call memory. The rest stays free for the actor calls
-        that this work makes.
+        Scheduled calls and steps are counted separately. The limit is a fraction of the node's limits on actors and on
+        memory for calls. The rest stays free for the actor calls that this work makes.
         """
         return max(1, min(self.places.limit // 4, self.config.call_memory_bytes // (8 * CALL_SIZE)))
 
 
 class Cell:
-    """The place of one actor on this node: its mailbox, and its instance once the first call has activated it.
+    """The container for one actor on this node: its mailbox, and its instance once a call has activated it.
 
     Attributes:
         reference: the actor, in the form that `ActorDefinition.canonical` returns.
-        epoch: the epoch of the actor's home on this node; see `Homes.epoch_of`.
-        durable: runs the turns of an actor with a `state`; None for other actors, and while there is no instance.
+        epoch: the ownership number under which the cluster has assigned the actor to this node; see `Homes.epoch_of`.
+        durable: runs the calls of an actor with a `state`, and saves their changes. It is None for other actors, and
+            while there is no instance.
     """
 
     __slots__ = (
@@ -178,7 +179,11 @@ class Cell:
         self.lifecycle: Lifecycle = Lifecycle(self)
 
     def may_run(self) -> bool:
-        """Return whether this node may run the actor now, and still under the epoch with which the cell was opened."""
+        """Return whether this node may run the actor now.
+
+        The node must have its lease, and the actor's epoch (ownership number) must not have changed since this cell was
+        opened.
+        """
         ownership = self.shared.ownership
         permit = ownership.permit()
         if permit is None:
@@ -304,9 +309,10 @@ class Cell:
     def is_locked_by(self, transaction: TransactionContext) -> bool:
         """Return whether the node's table of locks lists this actor as locked by the transaction.
 
-        The actor's mailbox may count as locked although the table has no such entry. That happens if the transaction's
-        only call is given its turn, but stops waiting at the same moment. The cell must then unlock the actor itself,
-        because nothing else would.
+        The actor's mailbox also records the lock, and the two can disagree. The mailbox locks the actor as soon as it
+        lets a call of the transaction run. If that call stops waiting at the same moment, and was the transaction's
+        only call, the lock never gets into the table. The cell must then unlock the actor itself, because nothing else
+        would.
         """
         is_locked = self.shared.hooks.is_locked
         return is_locked is not None and is_locked(self, transaction)

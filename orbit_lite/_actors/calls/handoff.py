@@ -18,9 +18,12 @@ _END = object()
 async def values_of(
     produce: Callable[[Callable[[_T], Awaitable[None]]], Coroutine[Any, Any, None]],
 ) -> AsyncGenerator[_T, None]:
-    """Run `produce(put)` in a task, and yield what it puts. `put` waits until the last value has been taken.
+    """Turn a producer coroutine into an async generator: run `produce(put)` in a task, and yield each value put.
 
-    The task ends with the generator, so close the generator. Raises what `produce` raises, after all of its values.
+    `put` waits until the consumer has taken the previous value. If `produce` raises, the generator first yields all
+    values that were put, and then raises the same exception.
+
+    Always close the generator, because that cancels the task.
     """
     values: asyncio.Queue[object] = asyncio.Queue(1)
 

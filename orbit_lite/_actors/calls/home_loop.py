@@ -57,8 +57,9 @@ class HomeLoop:
 
         Args:
             begin: returns the coroutine to run.
-            timeout: the seconds in which the work ends by itself. The work of a step or a scheduled call may take
-                longer, because its time in queues does not count.
+            timeout: the time limit, in seconds, that the coroutine itself enforces. This method waits only a little
+                longer, and then assumes that the node's loop has stopped. For a workflow step or a scheduled call it
+                keeps waiting while that loop runs, because their time in queues does not count against the limit.
         """
         self._check_caller()
         if self._own is None:

@@ -98,9 +98,10 @@ class InFlight:
         return [*self._calls, *self._away]
 
     def hand_over(self, call: ActorCall, node_id: NodeId) -> None:
-        """Note that a call was forwarded to another node. This node no longer enforces its deadline or waits for it.
+        """Note that a call was forwarded to another node.
 
-        The call's memory counts until `remove`.
+        This node no longer enforces the call's deadline, and `quiet` no longer waits for the call. The call still
+        counts against this node's memory limit until `remove` is called.
         """
         self._calls.pop(call, None)
         self._away[call] = None

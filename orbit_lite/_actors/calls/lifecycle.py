@@ -46,9 +46,10 @@ _CLAIM_PAUSE = 0.1
 
 
 class Fate(enum.IntEnum):
-    """What happens to an active actor once no call runs: it stays, is deactivated, or is dropped without its hook.
+    """What will happen to an active actor once none of its calls runs.
 
-    During one activation, the fate only moves forward in this order.
+    The actor stays active (STAYS), is deactivated normally (RETIRES), or is deactivated without running `on_deactivate`
+    (DROPPED). During one activation, the value can only change to a later one of these three.
     """
 
     STAYS = 0
@@ -207,7 +208,8 @@ class Lifecycle:
     async def _claim(self, records: Records) -> Life:
         """Load the actor's saved record from the store, and make the new activation its only writer.
 
-        If the store fails, raise OrbitError, or retry if the actor's cell must stay open.
+        If the store fails, this normally raises OrbitError. But it keeps retrying as long as the actor must remain on
+        this node, because workflow steps of its previous activation are still pending here; see `Hooks.must_stay`.
         """
         database = self._shared.database
         while True:
@@ -274,7 +276,7 @@ class Lifecycle:
         self._forget()
 
     def give_up_activation(self) -> None:
-        """Cancel an activation that no call waits for."""
+        """If the actor is still being activated, but no call waits for it any more, cancel the activation."""
         if self._mailbox.state is MailboxState.ACTIVATING and not self._mailbox.depth and self._activation is not None:
             self._activation.cancel()
 
@@ -466,9 +468,9 @@ class Lifecycle:
     # ------------------------------------------------------------ observers
 
     async def active_turns(self) -> Turns:
-        """Activate a durable actor without queueing in its mailbox, and return the `Turns` that coordinate its changes.
+        """Activate a durable actor if it is not active yet, without putting a call into its mailbox.
 
-        Raises OrbitError.
+        Return the actor's `Turns`, the object that decides when code may change the actor's state. Raises OrbitError.
         """
         if self._mailbox.state is MailboxState.NEW:
             self.open(None)

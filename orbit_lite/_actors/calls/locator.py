@@ -52,13 +52,16 @@ class Locator:
         self._ownership = population.shared.ownership
 
     async def find(self, call: ActorCall, forwards: int, *, is_own: bool, is_retry: bool) -> Cell | Forward:
-        """Return the local cell in which the call runs, opened if necessary, or the node to forward the call to.
+        """Find where a call runs. Return the actor's cell on this node, or the node to forward the call to.
+
+        The cell is opened if the actor has none yet.
 
         Args:
             call: the call.
             forwards: how often the call was forwarded before.
-            is_own: the call began on this node. Any other call may spend only half of its time on this search. This
-                node may be cut off from the cluster, and the caller then needs the rest to ask another node.
+            is_own: the call began on this node. If it came from elsewhere, the search may use only half of the call's
+                remaining time. The search may be slow because this node is cut off from the cluster. The caller then
+                needs the other half to ask another node.
             is_retry: this node has searched for the call's actor before, so the cached location may be outdated.
         """
         check_names(call.reference, call.method)
@@ -110,9 +113,10 @@ class Locator:
 
     @contextmanager
     def _cut_at_failover(self, call: ActorCall) -> Iterator[None]:
-        """Within the block, fail a transaction's call that is waiting for its actor to fail over to another node.
+        """While the block runs, check regularly whether a transaction's call is waiting for a failover of its actor.
 
-        The transaction must release its locks and run again, instead of waiting.
+        If so, fail the call. The transaction then releases its locks and runs again, instead of keeping the locks
+        during the wait.
         """
         loop, ownership = asyncio.get_running_loop(), self._ownership
         timer: asyncio.TimerHandle
@@ -191,9 +195,10 @@ class Locator:
                 raise ownership.refusal(reference)
 
     def _outwaits(self, call: ActorCall, error: OrbitError) -> bool:
-        """Return whether a call should ask again where its actor runs, after the directory of actors has failed.
+        """Return whether to repeat the lookup of the node that hosts a call's actor, after it failed with `error`.
 
-        Only the calls of steps and scheduled calls do that, and only while this node has its lease.
+        A lookup is repeated only for the calls of workflow steps and scheduled calls, and only while this node has its
+        lease.
         """
         if not call.is_accepted or call.transaction is not None:  # a transaction runs again as a whole
             return False
@@ -202,9 +207,9 @@ class Locator:
         return error.retryable and self._ownership.permit() is not None
 
     def _waits_for_host(self, call: ActorCall) -> bool:
-        """Return whether a call for which no node hosts the actor's type should wait for such a node to restart.
+        """Return whether a call should wait for a node to restart, when no running node hosts its actor's type.
 
-        Only a step's calls wait, and calls that start or await a workflow run.
+        Only two kinds of calls wait: those that a workflow step makes, and those that start or await a workflow run.
         """
         methods = self._shared.hooks.system_methods
         is_for_run = call.method.endswith(methods.starting + methods.waiting) or current_step.get() is not None

@@ -29,10 +29,11 @@ from orbit_lite.model import AddressableReference
 
 
 class Database(Protocol):
-    """The interface through which calls learn of the outages and other users of an external database of actors.
+    """An external database that stores the actors, as seen by the code that runs calls.
 
-    Unlike the node's own log, it may fail while the node works, and it may serve *strangers*: running nodes that use
-    the same records, but are no members of this node's cluster.
+    Calls must know of two problems that the cluster's own Raft log does not have. The database may fail while this node
+    keeps working. And it may serve *strangers*: running nodes that use the same actor records, but are not members of
+    this node's cluster.
     """
 
     @property
@@ -41,7 +42,7 @@ class Database(Protocol):
 
     @property
     def has_strangers(self) -> bool:
-        """Whether a node outside this cluster used the same records a moment ago."""
+        """Whether a node that is not a member of this cluster has recently used the same actor records."""
 
     async def runs_of_strangers(self, actor: AddressableReference) -> Collection[str]:
         """Return the ids of the actor's runs that nodes outside this cluster execute now. Raises OrbitError."""

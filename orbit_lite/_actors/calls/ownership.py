@@ -45,7 +45,7 @@ class Ownership:
         return None if epoch == self._used_up.get(reference) else epoch
 
     def refusal(self, reference: AddressableReference) -> LeaseExpired:
-        """Return the error for an actor whose home is here, but which this node may not run now."""
+        """Return the error for a call of an actor that is assigned to this node, while the node may not run it."""
         name = quote(str(reference))
         return LeaseExpired(f"node {self._node_id} may not run {name}: the cluster has no word from it")
 

@@ -73,8 +73,9 @@ def name_arguments(
     """Return a call's arguments as one list of values, and the parameter names to save with these values.
 
     Args:
-        fills_gaps: if the call skips a parameter and passes a later one by keyword, insert the defaults of the
-            parameters that are left out. All values then have their positions, so releases up to 0.4.0 can read them.
+        fills_gaps: applies if the call skips a parameter, and passes a later one by keyword. If True, the defaults of
+            the skipped parameters are inserted into the list. Each value is then at the position of its parameter, so
+            that releases up to 0.4.0 can read the list.
 
     Raises:
         TypeError: the arguments do not fit the function's signature.
@@ -112,13 +113,14 @@ class Binding:
     """Says which parameter of a method gets which value from a list of saved arguments.
 
     Attributes:
-        method: a version of the method whose argument converters are in the order of the values. `Method.take` and
-            `Method.stamps` need that order.
+        method: a copy of the method's description in which the argument converters are ordered like the values, not
+            like the parameters. `Method.take` and `Method.stamps` need that order.
         names: the parameter names that were saved with the values.
-        places: for each value its parameter, or None if it has none.
+        places: for each value, the parameter that gets it, or None if no parameter does.
         left_out: the parameters that get no value, not counting `*args` and `**kwargs`.
         is_in_order: the first value goes to the first parameter, the second value to the second, and so on.
-        unplaced: the name of the first value that needs a parameter, but fits none.
+        unplaced: the name of the first value that must be passed to the method, although no parameter accepts it. If it
+            is set, `check` raises.
     """
 
     method: Method
@@ -161,7 +163,10 @@ class Binding:
 
 
 def binding_for(method: Method, values: Sequence[Json]) -> Binding:
-    """Assign the values from `parse_arguments` to a method's parameters. Raises InvocationFailed if they do not fit."""
+    """Match a call's arguments with the method's parameters. Raises InvocationFailed if they do not fit.
+
+    `values` are the arguments as `parse_arguments` returns them.
+    """
     return bind(method, names_of(values), len(values)).check()
 
 

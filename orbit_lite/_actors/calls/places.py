@@ -61,7 +61,11 @@ class Places(Generic[_T]):
         return max(0.0, due - now)
 
     def oldest(self) -> _T | None:
-        """Return the least recently used idle actor, if any. Skip actors with work that an eviction would restart."""
+        """Return the idle actor to evict next: the least recently used one. Return None if none is found.
+
+        An actor with background work, such as a running workflow step, is skipped. Evicting it would make that work
+        start again.
+        """
         for _ in range(min(len(self.idle), _MOST_SPARED)):
             if not self.is_working(actor := next(iter(self.idle))):
                 return actor

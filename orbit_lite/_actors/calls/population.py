@@ -36,15 +36,17 @@ _BACKGROUND_GRACE = 1.0
 
 
 class Population:
-    """Opens and closes the cells of one node, within its limit of actors.
+    """Opens and closes the cells of one node, within the node's limit of actors. A cell contains one actor.
 
     Args:
-        shared: what the cells share. Its `Hooks.on_gone` must be this object's `forget`.
-        tasks: the group of tasks behind `shared.spawn`.
+        shared: the services and settings that all cells share. Its callback `Hooks.on_gone` must be this object's
+            method `forget`.
+        tasks: the group to which `shared.spawn` adds the tasks that it starts.
 
     Attributes:
         cells: the cells by actor. Only `open` adds to them.
-        keeps_homes: set while the node drains, because it then gives all its homes back together at the end.
+        keeps_homes: if True, the node keeps its ownership of an actor when it closes the actor's cell. This is set
+            while the node drains, because the node then gives up all its actors together at the end.
     """
 
     def __init__(self, shared: Surroundings, tasks: Tasks) -> None:
@@ -196,8 +198,10 @@ class Population:
     async def _end_tasks(self) -> None:
         """Wait for the running background tasks of the node's actors, and cancel them if they take too long.
 
-        They are not cancelled while an actor runs `on_deactivate`, or waits for its last commit before the drain's
-        deadline.
+        The cancellation is postponed in two cases:
+
+        - An actor that has an `on_deactivate` hook is still being deactivated.
+        - Another actor is still waiting for its last commit, and the deadline of the node's drain has not passed.
         """
         tasks = list(self._tasks.running)
         while True:

@@ -58,13 +58,13 @@ _KEPT = 100
 class _AttemptRecord(NamedTuple):
     """Identifies an attempt record: a saved note that an attempt of a call has begun or ended.
 
-    Only calls that are suspected of crashing nodes save such records.
+    Only calls that are suspected of crashing nodes save such records. Each record is saved by a small transaction.
 
     Attributes:
         key: identifies the call. It is the same for all attempts of the call.
         number: the position of this record among the call's records.
-        begun: the log index at which this node found that the record did not exist yet. It becomes `ChangeSet.begun` of
-            the commit that saves the record.
+        begun: the log index at which that transaction counts as begun (`ChangeSet.begun`). At this index, the node saw
+            that the record did not exist yet.
     """
 
     key: str
@@ -163,7 +163,11 @@ class Probation:
         return record_id in self._guilty if incarnation in self._incarnations else None
 
     def blame(self, call: ActorCall) -> None:
-        """Note that a call, or a task or callee of it, blocks the event loop. The watchdog's thread calls this."""
+        """Record that a call is blocking the event loop. The watchdog's thread calls this.
+
+        The blame also goes to the call whose method has made this call, and so on up the chain of callers. It is
+        recorded only for the calls that this object watches.
+        """
         if call in self._admitted:
             self._blamed.add(call)
             with suppress(KeyError):  # it has just ended
@@ -259,9 +263,12 @@ class Probation:
     async def _objection(
         self, call: ActorCall, last: dict[str, str], record_id: str, incarnations: dict[str, bool]
     ) -> str:
-        """Decide about a call whose last attempt may have crashed its node. Return why it is refused, or "".
+        """Decide whether a call may run again, although its last attempt may have crashed a node.
 
         That attempt is suspect because the store has a record of its start, but no record that it ended without harm.
+
+        Returns:
+            The reason for refusing the call, or "" if the call may run.
         """
         if await self._is_answered(call):
             return ""

@@ -29,7 +29,10 @@ def refuse_repeat(reference: AddressableReference, method: str) -> InvocationFai
 
 
 def refuse_key(reference: AddressableReference, method: str, *, is_in_transaction: bool = False) -> InvocationFailed:
-    """Return the error for an idempotency key on a call of a stateless actor, or on a call inside a transaction."""
+    """Return the error that refuses a call because the call may not have an idempotency key.
+
+    A call may not have such a key if its actor has no `state`, or if the call is part of a transaction.
+    """
     reason = "an idempotency key needs an actor with a `state`, beside which its answer is saved"
     if is_in_transaction:
         reason = "a call in a transaction takes no idempotency key: give the key to the transaction, as its id"

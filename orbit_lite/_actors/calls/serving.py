@@ -71,9 +71,10 @@ async def run_saved(
     *,
     has_reply: bool = True,
 ) -> _Result:
-    """Run a call of a durable actor, and return only when the state behind its result is durable.
+    """Run a call of a durable actor. Return its result only once the state that the method left is durable.
 
-    If a transaction that the method has begun must yield to another, the method runs again.
+    The method may begin a transaction. If a conflict with another transaction aborts that transaction, the whole method
+    runs again.
     """
     call.identify()
     while True:

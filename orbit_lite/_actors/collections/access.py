@@ -131,9 +131,9 @@ class Access:
         self._rows.write(self._space, change, values, dropped)
 
     def tell_loops(self, usage: Usage | None, keys: Iterable[bytes], found: bytes | None = None) -> None:
-        """Record which keys the running task uses while it is inside a loop over this dict.
+        """If the running task is inside an `async for` over this dict, record which keys the task uses.
 
-        The loop later checks this record, to detect that its body has added a key.
+        The loop later checks this record, to detect that its body has added a key to the dict.
 
         Args:
             usage: the object that lists the unfinished loops of the actor's running method, if any.

@@ -54,11 +54,12 @@ class Collection(Declarable):
         return bound
 
     def _for_reading(self) -> Self:
-        """Return a copy of this collection object, which a read uses instead of the original while it runs.
+        """Return a copy of this collection object, for a read to use instead of the original.
 
-        When a program assigns to the collection's attribute, a remaining reference to the original object suggests that
-        the program still expects the old items; see `_check_swap`. A traceback or an abandoned loop may keep a read
-        alive. With the copy, such a read does not count as a reference to the original.
+        The copy prevents a false alarm. When a program assigns to the collection's attribute, the library checks
+        whether anything still refers to the original object. Such a reference suggests that the program still expects
+        the old items; see `_check_swap`. But a traceback or an abandoned loop can keep a read alive, and that read must
+        not count as such a reference.
         """
         twin, self._is_used = object.__new__(type(self)), True
         twin.__dict__.update(self.__dict__)
@@ -146,7 +147,10 @@ class Collection(Declarable):
         return Access(declared, rows, None)
 
     def _plain_rows(self) -> WorkingRows | None:
-        """Return the collection's in-memory rows for an actor instance that no node hosts; None if it has none yet."""
+        """Return the collection's rows if they are kept only in memory, or None if there are no such rows yet.
+
+        Rows are kept in this way for an instance of the actor's class that no node hosts.
+        """
         slot = None if self._declared is None else self._declared.slot
         with suppress(AttributeError, KeyError):
             rows: WorkingRows = self._instance.__dict__[self._name] if slot is None else slot.__get__(self._instance)
@@ -165,10 +169,12 @@ class Collection(Declarable):
         return Read(self._name, form, read, usage)
 
     def _change_later(self, form: str, change: Callable[[Self], Coroutine[Any, Any, _T]]) -> Pending[_T]:
-        """Return an awaitable for a change that must read first, such as `pop`. The turn fails if it is not awaited.
+        """Return an awaitable for an operation that reads and then changes the collection, such as `pop`.
+
+        If the program never awaits it, the running call of the actor fails.
 
         Args:
-            form: how a program writes the operation, with {} for the collection.
+            form: the operation's source text for error messages, with {} in place of the collection.
             change: does the operation on the collection that it gets.
         """
         awaited = self._access().expect_await(form.format(f"self.{self._name}"))

@@ -149,7 +149,11 @@ class NoState:
 
 
 def empty_state(cls: type, upgrades: Sequence[Upgrade]) -> StateType:
-    """Return the StateType of a class with collections and no durable `state`. Raises ConfigurationError."""
+    """Return the `StateType` of an empty state, for an actor class that has collections but no durable `state`.
+
+    Raises ConfigurationError if the class cannot be given such a state, for example because it uses the attribute
+    `state` for something else.
+    """
     members = [member for base in cls.__mro__ for member in vars(base).values()]
     found = inspect.getattr_static(cls, "state", MISSING)
     is_annotated = any("state" in annotations_of(base) for base in cls.__mro__)

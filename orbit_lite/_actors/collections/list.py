@@ -132,7 +132,11 @@ class DurableList(Collection, Generic[_V]):
                 access.write(SpaceChange(floor=key_of_position(dropped.stop), header=header), dropped=dropped)
 
     def __delitem__(self, which: int | builtins.slice) -> None:
-        """`del items[:-100]` drops all but the newest 100, and `del items[:]` is `clear()`."""
+        """Remove the oldest items, or all items.
+
+        `del items[:-100]` keeps only the newest 100 items, and `del items[:]` is the same as `clear()`. Other forms of
+        `del` are refused.
+        """
         if which == builtins.slice(None):
             return self.clear()
         if not isinstance(which, builtins.slice) or which.start or which.step or (which.stop or 0) >= 0:

@@ -170,5 +170,8 @@ class Scan(Pending[list[_T]]):
 
     @property
     def _orbit_advice(self) -> str:
-        """The advice in the error for a program that uses this object without `await` or `async for`; see `kind_of`."""
+        """A hint for error messages, which tells the programmer to use `await` or `async for` on this object.
+
+        `kind_of` adds the hint to the name of this object's class.
+        """
         return f"write `async for … in {self._text}`, or `await {self._text}` for a list"

@@ -189,10 +189,11 @@ class Indexes:
         return has_had(owners_of(self.states.cls), run.stamp)
 
     def lasting(self, record: bytes) -> bytes:
-        """Return a saved state in a form whose indexed fields load the same on every read.
+        """Return a saved state, completed so that its indexed fields get the same values each time it is decoded.
 
-        A field that the record lacks may get another value each time, as from a default factory. Such values are
-        written into the returned record. If there are none, the record is returned unchanged.
+        If the record lacks a field, decoding fills in the field's default. A default factory may give another value
+        each time. So such values are generated once here, and written into the returned record. If the record needs no
+        such values, it is returned unchanged.
         """
         with suppress(Misfit, OrbitError):  # `keys_in` says why it does not load
             saved, done = unpack(record, run := Run(STATE))
@@ -246,9 +247,10 @@ def _own_index_kinds(annotated: Any) -> list[type]:
 
 
 def _default_key(keys: Keys, default: object) -> bytes:
-    """Return the index key of a field's default, which records that are older than the field get.
+    """Return the index key of a field's default value. Records saved before the field existed get that value.
 
-    Return b"" if there is no constant default, or if it is a date, a float or a UUID, which may differ in each process.
+    Return b"" if the field has no constant default. Also return b"" if the default is a date, a float or a UUID,
+    because each process may have computed a different value for it.
     """
     with suppress(Misfit):
         if default is not MISSING and not isinstance(default, date | float | UUID):

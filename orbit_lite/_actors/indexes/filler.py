@@ -41,13 +41,14 @@ _MOST_DUPLICATES = 100
 class Filler:
     """Adds the saved actors of one type to the indexes that they are missing from. `run` is its background task.
 
-    After a start, it also checks the keys of the actors whose saved states may need an upgrade. Those are the actors
-    that the *version index*, an internal index, does not list.
+    When the node starts, this class also verifies index keys that may have been computed by older upgrade functions. It
+    can skip the actors in the *version index*, an internal index of the actors whose saved states need no upgrade.
 
     Attributes:
-        lacked: the fields whose index was not complete at the last check.
+        lacked: the fields whose index still lacked some actors when the store was last asked.
         problem: why the last pass over the actors has left some of them out, or "".
-        unchecked: a list that holds the name of the version index until that check has succeeded, and is then empty.
+        unchecked: a list with one item, the name of the version index, until the keys have been verified after the
+            start. From then on it is empty.
     """
 
     def __init__(self, records: Records, actor_type: str, indexes: Indexes) -> None:
@@ -136,14 +137,15 @@ class Filler:
         self.problem = problem
 
     async def _pass(self, unchecked: list[str]) -> bool:
-        """Go once through the actors that are missing from an index, and commit their keys.
+        """Compute and commit the index keys of all saved actors that are missing from an index, in one pass.
 
         Args:
-            unchecked: an empty list, or the name of the version index, which lists the actors whose states need no
-                upgrade. With that name, the keys of all other actors are checked, too.
+            unchecked: an empty list, or a list with the name of the version index. That index lists the actors whose
+                states need no upgrade. If its name is given, the pass also verifies the keys of each actor that it does
+                not list.
 
         Returns:
-            Whether the filling has made progress, either by this node or, as far as it can see, by another node.
+            Whether this node has made progress, or has seen that another node is making progress with the same work.
         """
         for field in self.lacked:
             if field not in self._filling:
@@ -250,10 +252,10 @@ class Filler:
 
 
 class ActorKeys:
-    """Computes the index keys that the commits of one active actor carry.
+    """Computes the index keys that are saved with each commit of one active actor.
 
     Args:
-        filler: the filler of the actor's type.
+        filler: the object that adds the saved actors of this type to incomplete indexes.
         record: the saved state with which the activation has begun, if any.
     """
 
@@ -267,9 +269,10 @@ class ActorKeys:
         self._known: tuple[bytes | None, Sequence[IndexKey]] = None, ()
 
     def note(self, state: object, written: bytes) -> None:
-        """Compute and cache a state's keys from its object, so that its saved form `written` need not be parsed.
+        """Compute the index keys of `state`, and cache them under `written`, the encoded form of that state.
 
-        Raises BadState if an indexed value has no key.
+        A commit of `written` then gets its keys without parsing the bytes. Raises BadState if the value of an indexed
+        field cannot be encoded as an index key.
         """
         fields = self._indexes.fields
         self._known = written, [IndexKey(field.index, shortened(field.key_in(state))) for field in fields]
@@ -291,14 +294,15 @@ class ActorKeys:
         return self.with_version_index(keys)
 
     def with_version_index(self, keys: Sequence[IndexKey]) -> Sequence[IndexKey]:
-        """Return a commit's index keys, plus the entries that say that the saved state needs no upgrade.
+        """Return a commit's index keys, plus the keys that put the actor into the *version index*.
 
-        These entries put the actor into the *version index*. The keys of actors outside that index may come from old
-        upgrade code, so each node checks them when it starts.
+        That internal index lists the actors whose saved states need no upgrade. The index keys of all other actors may
+        have been computed by older upgrade functions, so each node verifies them when it starts.
 
-        Until this node has finished that check, it cannot be sure that a unique value is free. So a commit that takes
-        a unique value also gets a unique key in the version index. The store refuses such a key, and with it the
-        commit, as long as any actor is outside the version index.
+        Until this node has verified them, a value of a unique field may look free although such an actor has it. So if
+        a commit takes a unique value during that time, its key in the version index is marked as unique, too. The store
+        refuses a unique key in an index that still lacks actors. It therefore refuses the commit as long as any actor
+        is outside the version index.
         """
         if not (version_index := self._indexes.version_index) or not keys:
             return keys
@@ -317,7 +321,10 @@ class ActorKeys:
         return self._known[1]
 
     def accept(self, written: bytes | None) -> None:
-        """Remember the encoded state of the latest commit, to see which unique values the next commit changes."""
+        """Remember `written`, the encoded state that is being committed.
+
+        The next commit is compared with this state, to find the unique fields whose values it changes.
+        """
         self._record, self._saved = (None, self._known[1]) if written == self._known[0] else (written, None)
 
     def note_refusal(self) -> None:

@@ -36,8 +36,8 @@ def as_spaces(data: bytes) -> str:
 def write_cursor(spaces: str, parts: list[Any]) -> str:
     """Build the cursor with which a query continues on its next page.
 
-    The cursor is the base64 encoding of `spaces`, followed by `parts` as a JSON array. `spaces` is further data that
-    `as_spaces` has encoded as whitespace, so that a JSON parser skips it.
+    The cursor is the base64 encoding of a JSON text. That text begins with `spaces`, and continues with `parts` as an
+    array. `spaces` is a string of whitespace in which `as_spaces` has encoded further data. A JSON parser skips it.
     """
     return urlsafe_b64encode((spaces + json.dumps(parts)).encode()).decode()
 

@@ -89,8 +89,9 @@ class Match(NamedTuple):
     """An actor that matches a query.
 
     Attributes:
-        state: the actor's state as JSON, or its saved record if the search has `as_saved`.
-        problem: why the state does not load, or "".
+        state: the actor's state as JSON. If the request has set `Search.as_saved`, it is instead the state's bytes
+            exactly as they are stored.
+        problem: why the saved state cannot be decoded, or "".
     """
 
     actor: AddressableReference

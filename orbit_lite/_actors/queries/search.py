@@ -419,7 +419,10 @@ class PageSearch:
         return self._result(walk, self._settled(walk), has_more=has_more)
 
     def _kind(self, by: Field | None) -> list[Any]:
-        """Return the description of the query's order that a cursor saves, to detect a cursor of another query."""
+        """Return a description of how this query sorts its results.
+
+        Each cursor contains this description. So a cursor from a query with another sort order can be detected.
+        """
         return [self._order is not None, self._search.is_descending, by and by.name, by and by.keys.shape]
 
     def _read_cursor(self, cursor: str) -> tuple[Field | None, Position]:

@@ -60,11 +60,13 @@ _TICK: Final = json.dumps([QueueOperation.TICK])
 
 @dataclass
 class Pace:
-    """The durable state of a queue's actor, which times its periodic check. The tickets are in separate rows.
+    """The durable state of a queue's actor, from which it computes when to run its next periodic check.
+
+    The queue's tickets (its entries for runs) are not part of this state. They are saved in separate rows.
 
     Attributes:
-        turns: the number of turns that have succeeded.
-        changed: the time of the last turn with a notification or a grant.
+        turns: the number of calls of the queue that have succeeded.
+        changed: the time of the last call that brought a notification or gave a run a slot.
         due: the time of the next periodic check, the tick; 0 if none is scheduled.
     """
 
@@ -102,12 +104,16 @@ class QueueActor:
     # ------------------------------------------------------------ in a turn
 
     async def _serve(self, operation: str, limits: Any = None, news: str = "") -> list[Any]:
-        """Apply one `QueueOperation`, grant the free slots, and return the fields of a `Reply`.
+        """Serve one call of the queue: apply its operation and notifications, and give free slots to waiting runs.
 
         Args:
-            operation: the value of the `QueueOperation`.
-            limits: the `Limits` that the caller's code declares. They apply if this node's code lacks the queue.
+            operation: the value of a `QueueOperation`.
+            limits: the queue's `Limits` as the caller's code declares them. They are used only if this node's code does
+                not declare the queue.
             news: the notifications, as `render_notifications` encodes them.
+
+        Returns:
+            The fields of a `Reply`, as a list.
         """
         is_fresh = self._line_version != self.state.turns
         self._line_version = None
@@ -206,9 +212,10 @@ class QueueActor:
             self._turns.schedule(LaterCall("tick", self._turns.activation.actor, WORKFLOW, _TICK, state.due))
 
     def _check_time(self) -> float:
-        """Return when to compare the slot holders with their runs' rows next; infinite if the queue is idle.
+        """Return the time of the next check that the runs which hold slots still need them.
 
-        The interval grows with the time since the queue's last change.
+        The result is infinite if the queue has nothing to do. The longer the queue has gone without a change, the
+        longer the interval between checks.
         """
         line = self._line
         has_work = line.holders or (line.summary.depth and not line.summary.is_paused)
@@ -255,7 +262,11 @@ class QueueActor:
                     await self._check(ticket)
 
     async def _grant(self, ticket: Ticket) -> None:
-        """Tell a run that it has a slot, and notify the queue of the run's answer."""
+        """Tell a run that it has got a slot.
+
+        The run's actor answers with an event, for example that the run has begun or no longer needs the slot. Send that
+        event to this queue as an ordinary notification, if the queue needs to know of it.
+        """
         try:
             answer = await self._batcher.invoke(actor_from_text(ticket.actor), WORKFLOW, ["grant", list(ticket)])
             event = TicketEvent(answer) if answer else TicketEvent.DROP
@@ -308,12 +319,14 @@ class QueueActor:
             self._batcher.notify(TicketEvent.END, ticket)
 
     async def _is_orphan(self, ticket: Ticket, run: RunRow) -> bool:
-        """Return whether `run` is a slot request that nobody needs any more.
+        """Return whether the row `run` is a slot request that nobody needs any more.
 
-        A slot request is a row that waits for a queue slot when a run calls a queued workflow directly. It is not
-        needed once that run has paused, has ended or no longer exists.
+        When a run directly calls a workflow that has a queue, a slot request waits in that queue on behalf of the call.
+        The request is saved like a run. It is no longer needed once the calling run has paused, has ended or no longer
+        exists.
 
-        Release 0.3.0 leaves such rows behind. If the queue grants the slot again, the run's actor deletes the row.
+        Release 0.3.0 does not delete such requests. To remove one, the queue grants it the slot once more. The calling
+        run's actor then deletes the row.
         """
         if not run.is_claim or run.parent is None:
             return False

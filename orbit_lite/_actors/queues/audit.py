@@ -72,10 +72,10 @@ class _WorkflowAudit:
         self._checked: set[int] = set()
 
     async def wake_lost_runs(self) -> int:
-        """Wake the waiting runs that their queue would never start, and return how many runs were woken.
+        """Wake the *lost* runs: waiting runs that their queue would never start. Return how many runs were woken.
 
-        The runs are read in batches, the oldest first. If a batch contains such a run, the whole batch is woken. The
-        first batch without such a run ends the search.
+        The waiting runs are read in batches, the oldest first. If a batch contains a lost run, all runs of the batch
+        are woken. The search ends at the first batch without a lost run.
         """
         woken = 0
         while True:

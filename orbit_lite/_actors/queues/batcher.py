@@ -120,9 +120,10 @@ class Batcher:
                 pending.settle(Wait.UNKNOWN)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run a coroutine in the background, outside any turn.
+        """Run a coroutine in a background task that belongs to no actor call.
 
-        If the coroutine fails or the batcher is closed, a scheduled call repeats the work later.
+        The coroutine may fail, and it is dropped if the batcher is closed. Both are safe, because a scheduled call
+        repeats the work later.
         """
         if self._is_closed:
             work.close()

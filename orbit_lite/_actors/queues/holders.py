@@ -32,8 +32,9 @@ class Need(NamedTuple):
 class IdleLenders:
     """The uids of the runs that hold a slot of a queue while all their child runs wait in the same queue.
 
-    Such a run, an *idle lender*, may lend its slot to its first child. The runs are grouped by what that child needs to
-    start (a `Need`). So one check of a queue key's limits answers for a whole group.
+    Such a run is an *idle lender*: it may lend its slot to its first waiting child. The limits of the child's queue key
+    must still allow the child to start, and a `Need` describes that condition. The runs are grouped by their `Need`, so
+    that the limits are checked only once for each group.
     """
 
     def __init__(self) -> None:
@@ -45,15 +46,16 @@ class IdleLenders:
         self._not_before: dict[Need | None, float] = {}
 
     def add(self, uid: str, need: Need | None = None) -> None:
-        """Add a run that holds a slot while its children wait, under what its first child needs to start (`need`).
+        """Add a run that holds a slot while its child runs wait in the queue.
 
-        If `need` is None, it is not known yet, and `take_unread` returns the run later.
+        `need` is the condition under which the run's first waiting child can start. Pass None if it is not known yet.
+        `take_unread` then returns the run later.
         """
         self._needs[uid] = need
         self._by_need.setdefault(need, {})[uid] = None
 
     def discard(self, uid: str) -> None:
-        """Remove a lender, if it is here."""
+        """Remove the run with this uid from the collection, if the collection has it."""
         if uid not in self._needs:
             return
         need = self._needs.pop(uid)
@@ -63,28 +65,38 @@ class IdleLenders:
             self._not_before.pop(need, None)
 
     def take_unread(self) -> Iterable[str]:
-        """Remove and return the uids of the runs that were added without a `Need`.
+        """Remove and return the uids of the runs whose first waiting child has not been read from the store yet.
 
-        The caller must find out what each run's first child needs to start, and `add` the run again with that.
+        For each run, the caller must read that child, work out the condition under which the child can start (a
+        `Need`), and `add` the run again with that condition.
         """
         return self._by_need.pop(None, ())
 
     def need_of(self, uid: str) -> Need | None:
-        """Return what a run's first waiting child needs to start; None if that is unknown, or the run is not listed."""
+        """Return the condition (`Need`) under which the first waiting child of the run `uid` can start.
+
+        Return None if the run is not in this collection, or if the condition is not known yet.
+        """
         return self._needs.get(uid)
 
     def due_needs(self, now: int) -> Iterator[Need]:
-        """Yield the start conditions (`Need`) of the waiting children in round-robin order, except postponed ones."""
+        """Yield the conditions (`Need`) on which waiting child runs depend, in the order in which to try them.
+
+        The order is round-robin. A condition that `postpone` has put off until after `now` is skipped.
+        """
         for need in self._by_need:
             if need is not None and self._not_before.get(need, 0) <= now:
                 yield need
 
     def first_with(self, need: Need) -> str:
-        """Return the uid of the run listed longest under `need`, which is what its first child needs to start."""
+        """Of the runs whose first waiting child has the start condition `need`, return the uid added earliest."""
         return next(iter(self._by_need[need]))
 
     def postpone(self, need: Need, until: float) -> None:
-        """Make `due_needs` skip a start condition (`need`) until the time `until`."""
+        """Note that child runs with the start condition `need` cannot start before the time `until`.
+
+        Until then, `due_needs` does not yield that condition.
+        """
         self._not_before[need] = until
 
     def end_postponements(self) -> None:
@@ -92,10 +104,11 @@ class IdleLenders:
         self._not_before.clear()
 
     def note_served(self, uid: str) -> None:
-        """Note that a child of this run has got a slot, so that children with other start conditions go next.
+        """Note that a waiting child of the run `uid` has got a slot, so that other children get the next chance.
 
-        This moves the child's start condition (`Need`) to the end of the round-robin order. It does nothing if the run
-        is not in this collection, or if its `Need` is not known.
+        The runs are grouped by the condition under which their first child can start (a `Need`), and the groups take
+        turns. This method moves the run's group to the end of that order. It does nothing if the run is not in this
+        collection, or if its `Need` is not known.
         """
         need = self._needs.get(uid)
         if need is not None:
@@ -196,15 +209,21 @@ class Holders:
     # ------------------------------------------------------------ starts that the rates have yet to count
 
     def is_starting(self, ticket_id: str) -> bool:
-        """Return whether a ticket has a slot, but its start has not been counted against the rates yet."""
+        """Return whether a ticket's run has got a slot, but does not count against the queue's rate limits yet.
+
+        A run counts against them only once it has begun.
+        """
         return ticket_id in self._starting
 
     def note_start(self, ticket_id: str) -> None:
-        """Record that a ticket's start has been counted against the rates."""
+        """Note that the run with this ticket now counts as started for the queue's rate limits."""
         del self._starting[ticket_id]
 
     def starting(self) -> int:
-        """Return the number of slot holders whose start has not been counted against the rates yet."""
+        """Return how many runs have got a slot, but do not count against the queue's rate limits yet.
+
+        A run counts against them only once it has begun.
+        """
         return len(self._starting)
 
     def starting_with(self, key: str) -> int:
@@ -234,10 +253,11 @@ class Holders:
         return limit is not None and self.slots_of(key) >= limit
 
     def deadlocked_lender(self, key: str, limit: int | None) -> str | None:
-        """Detect a deadlock at a queue key whose slots are all in use. Return the uid of a run in it, or None.
+        """Detect a deadlock among the runs that use all slots of a queue key. Return one run's uid, or None.
 
-        The key is deadlocked if each run that holds one of its slots waits for a child, and no such child can ever
-        start. A child cannot start if it needs a slot of a full key, whose holders are stuck in the same way.
+        Each queue key, such as a customer's id, has a limited number of slots. The key is deadlocked if each run that
+        holds one of its slots waits for a child run, and none of these children can ever start. A child can never start
+        if it needs a slot of a key whose slots are all held by runs that are stuck in the same way.
 
         The returned run holds a slot, and its first waiting child needs a slot of `key`.
 

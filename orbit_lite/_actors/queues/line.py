@@ -63,12 +63,13 @@ class _Timer(NamedTuple):
 
 
 class Line:
-    """The waiting tickets and slot holders of one queue, and the rules that choose the next ticket.
+    """The waiting runs and the slot holders of one queue, and the rules that choose which run starts next.
 
-    Call `load` once before all other methods, and `save` at the end of each turn.
+    Each run is represented by a `Ticket`. Call `load` once before all other methods, and `save` at the end of each call
+    of the queue's actor.
 
     Attributes:
-        now: the time of the running turn, which the caller sets.
+        now: the time of the running call of the queue's actor. The user of this object sets it.
     """
 
     def __init__(self, table: Table) -> None:
@@ -95,7 +96,7 @@ class Line:
         self._table.flush()
 
     def declare(self, limits: Limits) -> None:
-        """Apply these limits from now on."""
+        """Make `limits` the queue's concurrency and rate limits from now on."""
         if limits != self.summary.limits:
             self.summary.limits = limits
             self._void_times()
@@ -140,8 +141,8 @@ class Line:
     async def begin(self, ticket: Ticket) -> None:
         """Record that a ticket's run has begun, so that it counts against the queue's rate limits from now on.
 
-        A run may begin long after it got its slot. If it were counted when it got the slot, it could really begin in a
-        later period whose limit other runs have used up.
+        Counting the run when it gets its slot would be too early, because it may begin much later. Other runs may have
+        used up the limit of that later period, and this run would then exceed the limit.
         """
         if not self.holders.is_starting(ticket.id):
             return
@@ -156,8 +157,8 @@ class Line:
     async def end(self, ticket: Ticket) -> None:
         """Remove a ticket from the queue, because its run no longer needs the slot.
 
-        The run may have begun without the queue having heard of it. So a start that is not counted yet is first counted
-        against the rate limits.
+        The run may have begun without the queue having heard of it. So if the run does not count against the rate
+        limits yet, it is first counted as having started now.
         """
         await self.begin(ticket)
         await self.drop(ticket)
@@ -208,7 +209,7 @@ class Line:
         return lane
 
     async def _first(self, group: Group[Ticket]) -> Ticket:
-        """Return the first ticket of a group of rows, which must not be empty."""
+        """Return the first ticket in a group of the queue's rows. The group must not be empty."""
         row = await self._table.first(group)
         assert row is not None  # noqa: S101  # the group has a ticket
         return row.value
@@ -245,9 +246,10 @@ class Line:
     # ------------------------------------------------------------ the orders of the queue keys
 
     async def _place(self, key: str, *, was_served: bool = False) -> bool:
-        """List a queue key as READY (its first ticket may start), TIMED (it waits for a time) or neither.
+        """Check a queue key against its limits, and put the key into the group of rows that fits the result.
 
-        The key's limits decide.
+        The key goes into READY if its first waiting ticket may start now. It goes into TIMED if it must be checked
+        again at a known time. Otherwise it goes into neither group.
 
         Args:
             key: the queue key.
@@ -334,9 +336,10 @@ class Line:
         return Grants(granted, self.now)
 
     def _goes_before(self, child: Ticket, other: Ticket) -> bool:
-        """Return whether a child that shares its lender's slot starts before a ticket that takes a free slot.
+        """Return whether the ticket `child` should start before the ticket `other`.
 
-        The order matters because both count against the rate.
+        `child` would share the slot of a run that awaits it, and `other` would take a free slot. So they do not compete
+        for a slot, but they do compete for the starts that the queue's rate limit allows.
         """
         if child.priority == other.priority:  # they take turns
             return not self._last_grant_was_lent
@@ -373,10 +376,10 @@ class Line:
         return None
 
     def _lender_for(self, need: Need) -> str | None:
-        """Return the uid of a run whose waiting child may now start in that run's slot, or None.
+        """Return the uid of a run that may now share its slot with its first waiting child run, or None.
 
-        Only children with the start condition `need` are considered. If such a child also needs a slot of its own
-        queue key, and that key is full, it may start only if that ends a deadlock.
+        Only children with the start condition `need` are considered. That condition may say that the child also needs a
+        slot of its own queue key. If that key has no free slot, the child may start only to resolve a deadlock.
         """
         if need.needs_slot and not self._key_has_slot(need.key):
             return self.holders.deadlocked_lender(need.key, self._slots_per_key)

@@ -41,7 +41,10 @@ async def is_paused(records: Records, queue: str) -> bool:
 
 
 async def holder_types(records: Records, queue: str) -> set[str]:
-    """Return the actor types of the runs that hold a queue's slots. It reads one page, which has the oldest tickets."""
+    """Return the actor types of the runs that hold a queue's slots.
+
+    Only one page of rows is read from the store. So if many runs hold slots, only the oldest are considered.
+    """
     prefix = HOLDERS.name.encode()
     query = partial(ScanRows, space=QUEUE, start=prefix, end=after(prefix))
     page = await latest_rows(records, AddressableReference.of(QUEUE_TYPE, queue), query)
@@ -92,7 +95,10 @@ async def _queue_actors(records: Records) -> AsyncIterator[AddressableReference]
 
 
 async def _read_queue(records: Records, actor: AddressableReference) -> _SavedQueue:
-    """Read the first two rows of a queue: its summary, and the age of its oldest ticket if one waits."""
+    """Read a queue's summary from the store, and how long its oldest waiting run has waited.
+
+    Both come from the queue's first two rows.
+    """
     summary = Summary()
     oldest_wait_ms = 0
     page = await latest_rows(records, actor, partial(ScanRows, space=QUEUE, limit=2))

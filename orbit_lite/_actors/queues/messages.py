@@ -72,11 +72,11 @@ class Wait(Enum):
 
 
 class Reply(NamedTuple):
-    """A queue's reply to a call.
+    """The reply of a queue's actor to a call.
 
     Attributes:
-        is_wait_long: whether the tickets that still wait can expect a long wait.
-        granted: the ids of the tickets that have got a slot during this call.
+        is_wait_long: whether the runs that are still in the queue can expect a long wait for a slot.
+        granted: the ticket ids of the runs that have got a slot during this call.
     """
 
     is_wait_long: bool

@@ -23,7 +23,10 @@ class Starts(NamedTuple):
 
 
 def up_to(starts: list[Starts], now: int) -> list[Starts]:
-    """Return the starts with all future times moved back to `now`. This is needed after the clock was set back."""
+    """Return a list of recorded run starts in which each time later than `now` is replaced by `now`.
+
+    Such times exist after the clock was set back.
+    """
     late_runs = sum(earlier.runs for earlier in starts if earlier.time > now)
     return [*(earlier for earlier in starts if earlier.time <= now), Starts(now, late_runs)] if late_runs else starts
 
@@ -56,10 +59,12 @@ class Rate(NamedTuple):
         return time * _PARTS // self.period
 
     def next_start(self, starts: list[Starts], starting: int) -> float:
-        """Return the earliest time at which another run may begin; infinite if that is not known yet.
+        """Return the earliest time at which this rate limit lets another run begin.
+
+        The result is infinite if the `starting` runs alone use up the limit. The time then depends on when they begin.
 
         Args:
-            starts: the past starts.
+            starts: the recorded starts of earlier runs.
             starting: the number of runs that have their slot, and may begin at any moment.
         """
         left = self.runs - starting

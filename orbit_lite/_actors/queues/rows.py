@@ -52,10 +52,10 @@ class Summary:
 
 
 class Holder(NamedTuple):
-    """A ticket that has a slot.
+    """The saved row of a run that holds a slot of a queue.
 
     Attributes:
-        is_starting: the queue has a rate, which has yet to count the start of this run.
+        is_starting: the queue has a rate limit, and the run does not count against that limit yet.
     """
 
     ticket: Ticket
@@ -63,12 +63,13 @@ class Holder(NamedTuple):
 
 
 class Lane(NamedTuple):
-    """The saved state of one queue key.
+    """The saved state of one queue key, such as a customer's id.
 
     Attributes:
-        order: the name of the group that lists the key, READY or TIMED. Empty if neither does.
-        position: the key of its row in that group.
-        starts: the recent starts that count against the key's rate.
+        order: the name of the group of rows that lists the queue key. That is READY if the key's first ticket may
+            start, TIMED if the key waits for a time, and empty otherwise.
+        position: the row key under which that group lists the queue key.
+        starts: the recent starts of runs that count against the queue key's rate limit.
     """
 
     order: str
@@ -77,11 +78,13 @@ class Lane(NamedTuple):
 
 
 class ReadyPosition(NamedTuple):
-    """The sort key of a queue key whose first ticket may start. Both fields are hex digits.
+    """The sort key that decides which queue key (such as a customer's id) starts a run next.
+
+    Only queue keys whose first waiting ticket may start have such a position. Both fields are hex digits.
 
     Attributes:
-        priority: sorts the key whose first ticket has the highest priority first.
-        turn: a round-robin number, so that keys of equal priority take turns.
+        priority: the priority of that first ticket, encoded so that higher priorities sort first.
+        turn: a round-robin number, so that queue keys of equal priority take turns.
     """
 
     priority: str
@@ -106,10 +109,11 @@ class ReadyPosition(NamedTuple):
 
 
 class TimedPosition(NamedTuple):
-    """The position of a queue key among the queue keys that wait until some time.
+    """The sort key of a queue key (such as a customer's id) that must be checked again at the time `due`.
 
-    Positions sort by `edition`, and then by the time `due`. The queue's edition grows whenever the computed times
-    become invalid. So the queue keys with invalid times come first.
+    Positions sort by `edition` first, and then by `due`. The edition is a counter of the queue, which grows when its
+    limits change or the clock is set back. That makes all times invalid that were computed before. So the queue keys
+    with invalid times come first.
     """
 
     edition: int
@@ -187,7 +191,10 @@ TIMED: Final[Group[str]] = Group("t", str)
 
 @lru_cache
 def waiting_in(lane: str) -> Group[Ticket]:
-    """Return the group with the waiting tickets of a queue key."""
+    """Return the group of rows that stores the waiting tickets of one queue key.
+
+    `lane` is the digest of that queue key, from `lane_of`.
+    """
     return Group("w" + lane, _parse_ticket)
 
 

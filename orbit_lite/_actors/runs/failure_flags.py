@@ -34,12 +34,18 @@ _UNKNOWN: Final = b'{"is_complete":false}'
 
 
 def run_call_name(run_id: str) -> str:
-    """Return the name under which an actor saves the scheduled call that belongs to its run with this id."""
+    """Return the name of the scheduled call that an actor keeps for one of its workflow runs.
+
+    Depending on the run's status, that call recovers, resumes or expires the run.
+    """
     return f"workflow {run_id}"
 
 
 def failure_flag_of(actor: AddressableReference, run: RunRow) -> LaterCall:
-    """Return the failure flag of a failed or paused run: the dormant call by which listings find the run."""
+    """Build the failure flag of a failed or paused run.
+
+    The flag is a scheduled call that never falls due. It only lets listings find the run without reading all runs.
+    """
     if run.status is RunState.PAUSED:  # see `is_paused_run`
         return LaterCall(run_call_name(run.id), actor, WORKFLOW, render_arguments(["resume", run.id]), 0)
     arguments = render_arguments(["expire", run.id, run.due])
@@ -52,7 +58,10 @@ def is_failure_flag(call: LaterCall) -> bool:
 
 
 def flagged_run_id(flag: LaterCall) -> str:
-    """Return the id of the run that a failure flag stands for."""
+    """Return the id of the run that a failure flag stands for.
+
+    A failure flag is a scheduled call that is never made, and only lets listings find a failed or paused run.
+    """
     return str(json.loads(flag.arguments)[1])
 
 
@@ -82,11 +91,14 @@ async def saved_verdict(records: Records) -> SavedActor:
 
 
 async def begin_verdict(records: Records) -> SavedActor:
-    """Save in the cluster's *verdict* record that some failed runs may lack a failure flag. Return that record.
+    """Record for the whole cluster that some failed or paused runs may lack a failure flag.
 
-    A failure flag is a scheduled call by which listings find a failed or paused run. Another node may be checking the
-    flags at this moment. This function takes over the record under a new epoch, so that the store refuses the result of
-    that check.
+    A failure flag is a scheduled call that is never made, and only lets listings find such a run quickly. One saved
+    record, the *verdict*, says whether all flags exist. This function sets the verdict to "unknown", and returns that
+    record.
+
+    Another node may be checking the flags right now, and be about to save that they are complete. So this function
+    takes the record over under a new epoch (ownership number). The store then refuses the other node's write.
 
     Raises OrbitError.
     """
@@ -96,6 +108,10 @@ async def begin_verdict(records: Records) -> SavedActor:
 
 
 async def distrust_flags(records: Records) -> None:
-    """Make listings read all runs, until the missing failure flags are added. Raises OrbitError."""
+    """Make listings of workflow runs stop relying on failure flags, because some flags may be missing.
+
+    A failure flag is a scheduled call that only lets listings find a failed or paused run quickly. Listings read all
+    runs instead, until the missing flags have been added. Raises OrbitError.
+    """
     if (await saved_verdict(records)).version:
         await begin_verdict(records)

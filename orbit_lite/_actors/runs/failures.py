@@ -65,7 +65,11 @@ def run_failure_key(run: RunRow) -> bytes:
 
 
 def step_failures_prefix(run: RunRow, step: StepRow) -> bytes:
-    """Return the key prefix of a step's failures. It uses name and count, because a step's number may change."""
+    """Return the prefix of the row keys under which a step's failed attempts are saved.
+
+    The prefix is made from the step's name and its `count`, which tells apart the steps of that name. It does not use
+    the step's number (its position in the run), because that may change.
+    """
     return run_failure_key(run) + sha256(f"{step.count} {step.name}".encode()).digest()[:16]
 
 

@@ -16,12 +16,12 @@ CLAIM: Final = "$slot"
 
 
 class Parent(NamedTuple):
-    """The run that waits for a child.
+    """Identifies the run that waits for a child run.
 
     Attributes:
         actor: the parent's actor, as text.
         run: the parent's id.
-        signal: the name under which the parent gets the child's end.
+        signal: the name of the signal that tells the parent that the child has ended.
     """
 
     actor: str
@@ -35,8 +35,9 @@ class Placement(TypedDict, total=False):
     Attributes:
         queue_key: the group, such as a customer, to which the queue's per-key limits apply.
         priority: runs with a higher priority start first.
-        within: set if the parent run has started this run inside a direct call of a workflow that has a queue. It is
-            the id of the row that requests the queue slot for that call.
+        within: the id of the parent run's slot request, if it has one. A run makes a slot request when it directly
+            calls a workflow that has a queue. This field is set if the parent has started this run from inside such a
+            call.
         after: the seconds from the run's creation until it may start.
         at: the time from which the run may start, in Unix milliseconds.
         rerun: if an ended run has the same id, start a new run in its place.
@@ -51,12 +52,12 @@ class Placement(TypedDict, total=False):
 
 
 class ChildRun(NamedTuple):
-    """A run that a step has started.
+    """Identifies a run that a step of another run, its parent, has started.
 
     Attributes:
         actor: the child's actor, as text.
-        signal: the name under which the parent gets the child's end.
-        key: the `keyed_id` of the child's start, if it has an idempotency key.
+        signal: the name of the signal that tells the parent that the child has ended.
+        key: if the child was started with an idempotency key, the call id that `keyed_id` has made from that key.
     """
 
     actor: str
@@ -96,14 +97,15 @@ class Ticket(NamedTuple):
 
     Attributes:
         queue: the queue's name.
-        id: hex digits that give the time of entry, a serial number and the run's unique id (uid). It is empty while
-            the run executes its cleanup code without a slot.
+        id: hex digits that give the time of entry, a serial number and the run's unique id (uid). It is empty while the
+            run executes its cleanup code without a slot.
         actor: the run's actor, as text.
         run: the run's id.
         key: the run's `queue_key`.
         priority: tickets with a higher priority get slots first.
-        lender: the uid of another run whose slot this run may share. That is its nearest ancestor in the same queue. In
-            the copy of the ticket that the queue saves, it may instead be a run that awaits this run.
+        lender: the uid of another run whose slot this run may share. Normally that is this run's nearest ancestor in
+            the same queue. The queue saves its own copy of the ticket, and that copy may instead name another run that
+            awaits this run.
         is_new: the run has never begun.
     """
 

@@ -87,10 +87,13 @@ class _Source(NamedTuple):
 
 
 class RunLister:
-    """Lists workflow runs for one event loop, and adds missing failure flags in the background.
+    """Lists workflow runs. Each instance serves one event loop.
+
+    Failed and paused runs are found quickly by their failure flags, scheduled calls that exist only for that purpose.
+    This class also adds missing flags, in the background.
 
     Args:
-        spawn: starts a background task with a name.
+        spawn: takes a coroutine and a task name, and starts a background task.
     """
 
     def __init__(self, spawn: Callable[[Coroutine[Any, Any, None], str], asyncio.Task[None]]) -> None:
@@ -154,7 +157,11 @@ class RunLister:
     # ------------------------------------------------------------ missing flags
 
     def note_end(self, records: Records) -> None:
-        """Count an ended run. Every so many runs, start a background check that the failure flags are complete."""
+        """Note that a run has ended. After every `_RUNS_PER_CHECK` runs, start a background check if one is needed.
+
+        The check makes sure that each failed or paused run has a failure flag, the scheduled call by which listings
+        find it.
+        """
         self._ended_runs += 1
         if not self._ended_runs % _RUNS_PER_CHECK and self._is_complete != self.is_upgraded():
             self._check_soon(records)
@@ -174,9 +181,10 @@ class RunLister:
 
 
 async def _complete_flags(records: Records) -> None:
-    """Add all missing failure flags, and record that the flags are complete. Raises OrbitError.
+    """Give each failed or paused run a failure flag if it lacks one, and then record that no flag is missing.
 
-    Do nothing if they are recorded as complete already.
+    A failure flag is a scheduled call that only lets listings find such a run quickly. Do nothing if the store already
+    says that no flag is missing. Raises OrbitError.
     """
     verdict = await failure_flags.saved_verdict(records)
     if verdict.state == failure_flags.COMPLETE:
@@ -378,9 +386,12 @@ async def _count_runs(records: Records, actors: Sequence[SavedActor], space: str
 async def _runs_of(
     records: Records, actor: AddressableReference, start: bytes, *, epoch: int, space: str, run_id: str
 ) -> tuple[Sequence[RunRow], bytes]:
-    """Return a batch of an actor's runs from the key `start` on, and the key of the next batch or `_END`.
+    """Read one batch of an actor's runs from the store, beginning at the row key `start`.
 
-    With a `run_id`, return only that run.
+    With a `run_id`, read only that run.
+
+    Returns:
+        The runs, and the row key at which the next batch begins. That key is `_END` after the last batch.
     """
     end = None
     if run_id:

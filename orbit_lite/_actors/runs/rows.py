@@ -215,10 +215,10 @@ class RunRow(Row):
         return self.method.endswith(CLAIM)
 
     def may_fit(self, program: str) -> bool:
-        """Return whether newly deployed code might let this run continue.
+        """Return whether this run is paused, and the workflow code with the digest `program` might let it continue.
 
-        That is so if the run has paused because its code did not match its saved steps, and has not yet tried the code
-        with the digest `program`.
+        That is so if the run paused because the workflow's code did not match the run's saved steps, and this version
+        of the code has not been tried on the run yet.
         """
         return self.status is RunState.PAUSED and bool(self.unfit) and program not in self.unfit
 
@@ -403,7 +403,10 @@ def key_in_child_id(run_id: str) -> str:
 
 @dataclass(slots=True)
 class Signal(Row):
-    """A signal in an actor's inbox, or a run's copy of it."""
+    """The saved row of a signal that was sent to an actor's workflow runs.
+
+    The signal is first saved in the actor's inbox. Then each run that should receive it gets a copy of the row.
+    """
 
     TEXTS = ("value",)
     ADDED = frozenset({"stamp", "came"})
@@ -423,8 +426,9 @@ class Signal(Row):
     def stamp_for(self, form: Form | None) -> str:
         """Return the stamp to save with the signal's value when a workflow's `wait` receives the signal.
 
-        A stamp says which version of its classes wrote a value. The special stamp INPUT says that the value is outside
-        input. If such a value does not fit the expected type, the signal's sender is at fault.
+        A stamp is a text that identifies the version of the classes that wrote a value. The special stamp INPUT means
+        instead that the value came from outside the program. If a value with that stamp does not fit the expected type,
+        the error is blamed on the signal's sender.
 
         Args:
             form: the converter for the type that the `wait` expects; None for plain JSON.

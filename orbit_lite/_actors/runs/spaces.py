@@ -76,7 +76,10 @@ def steps_range(run: RunRow) -> tuple[bytes, bytes | None]:
 
 
 def key_row(keyed_id: str) -> bytes:
-    """Return the row key in the space KEYS for a call id that `keyed_id` has made from an idempotency key."""
+    """Return the key of the row, in the group KEYS, that says which run was started with an idempotency key.
+
+    `keyed_id` is the call id that was made from the idempotency key.
+    """
     return keyed_id.partition(":")[0].encode()
 
 
@@ -151,7 +154,10 @@ class Spaces:
         return _InactiveAccess(declared, self._rows, self._activation, self._source)
 
     def write(self, space: str, rows: Mapping[bytes, bytes | None], header: bytes | None = None) -> None:
-        """Write rows, and delete those that are None. Raises InvocationFailed if the turn has no room for them."""
+        """Write rows to a space (a named group of rows). A row whose value is None is deleted.
+
+        Raises InvocationFailed if the actor's uncommitted changes would then exceed their limit of rows or bytes.
+        """
         with self._buffer.lock:
             if header is None and not self._buffer.header(space):
                 change = SpaceChange(rows, floor=_FLOOR if space in (STEPS, QUEUE) else b"", header=_IN_USE)
@@ -197,18 +203,23 @@ class RunRows(Spaces):
         return await self.reader(OPEN).get(run_id.encode()) is not None
 
     async def run_of_key(self, keyed_id: str) -> RunRow | None:
-        """Return the last run that has used the idempotency key in a `keyed_id`."""
+        """Return the last run that was started with an idempotency key, or None.
+
+        `keyed_id` is a call id that was made from that key.
+        """
         run_id = await self.reader(KEYS).get(key_row(keyed_id))
         return None if run_id is None else await self.run(run_id.decode())
 
     def accepted_run(self, run_id: str) -> RunRow | None:
-        """Return a run from the actor's write buffer, if a finished call has changed it and is still being committed.
+        """Return a run's row from memory, if a finished call has changed the row and its commit is still under way.
 
-        Such a change is never rolled back. So this method may be used while another call of the actor is running.
+        A change whose commit has begun is never rolled back. So this method is safe even while another call of the
+        actor is running.
 
         Returns:
-            None if the buffer does not have the run. Also None if the run may have a tracing context, which is in a
-            separate row that only the method `run` reads.
+            The row, or None if the actor's write buffer does not have it. The result is also None if any run of the
+            actor may have a tracing context. That context is saved in a separate row, which only the method `run`
+            reads.
         """
         with self._buffer.lock:
             data = self._buffer.view(RUNS, with_pending=False).get(run_id.encode())
@@ -222,9 +233,9 @@ class RunRows(Spaces):
     async def run_to_change(self, run_id: str) -> RunRow | None:
         """Return a run that the caller is about to change, or None if there is no such run.
 
-        If `accepted_run` has just returned this run, and the actor has not changed since, the same row is reused
-        without a read of the store. That is safe because the caller will commit a change, and the store refuses that
-        commit if someone else has changed the actor.
+        If `accepted_run` has just returned this run, and the actor has not changed since, that row is reused without a
+        read of the store. The row would be out of date if another writer had changed the actor in the store. That does
+        no harm, because the store would then refuse the commit of the caller's change.
         """
         kept, self._last_accepted = self._last_accepted, None
         if kept is not None and kept[:2] == (self._activation.version, run_id) and not self._buffer.has_pending:
@@ -302,7 +313,10 @@ class RunRows(Spaces):
         return True
 
     async def is_all_gone(self) -> bool:
-        """Return whether the actor has no runs left, and no row spaces (named groups of rows) but those for runs."""
+        """Return whether the actor has no runs left, and also no rows that are unrelated to runs.
+
+        The rows of a durable collection are an example of such unrelated rows.
+        """
         if {*self._buffer.names()} - {RUNS, OPEN, STEPS, FAILURES, TRACES, INBOX, SIGNALS, KEYS}:
             return False
         return not [key async for key, _ in self.reader(RUNS).scan(b"", None, limit=1)]
@@ -327,7 +341,10 @@ class RunRows(Spaces):
         return None if data is None else StepRow.read(data)
 
     def save_step(self, run: RunRow, step: StepRow, replaced: StepRow | None) -> None:
-        """Save a step, and delete its earlier row, which may have another number."""
+        """Save a step's row in place of `replaced`, the step's previous row if it had one.
+
+        Rows are stored by step number. So if the step's number has changed, the previous row is deleted.
+        """
         self.save_steps(run, [(step, replaced)])
 
     def save_steps(self, run: RunRow, steps: Iterable[tuple[StepRow, StepRow | None]]) -> None:
@@ -366,14 +383,16 @@ class RunRows(Spaces):
         return positions_in(self._buffer.header(INBOX))
 
     def send(self, signal: Signal) -> None:
-        """Append a signal to the inbox."""
+        """Append a signal to the actor's inbox, from which `distribute` later copies it to the receiving runs."""
         with self._buffer.lock:
             inbox = self.inbox
             header = list_header(inbox.start, inbox.stop + 1)
             self.write(INBOX, {key_of_position(inbox.stop): signal.to_bytes()}, header)
 
     async def distribute(self, max_rows: int) -> AsyncIterator[tuple[str, str]]:
-        """Copy signals from the inbox to their runs, up to about `max_rows` rows.
+        """Deliver the signals in the actor's inbox, by saving a copy of each signal for each run that receives it.
+
+        Stop after about `max_rows` rows have been written.
 
         Yields:
             The run's id and the signal's name, for each copy.
@@ -407,7 +426,10 @@ class RunRows(Spaces):
                 self.write(INBOX, {key: None}, list_header(inbox.start + 1, inbox.stop))
 
     async def cancel(self, run: RunRow, came: int) -> None:
-        """Write a run's cancellation signal directly, bypassing the inbox.
+        """Save the signal that cancels a run.
+
+        Other signals first go into the actor's inbox, and are copied to their runs later. This signal is saved directly
+        for the run.
 
         Args:
             run: the run to cancel.

@@ -38,15 +38,15 @@ class Clock:
     """The cluster's time of day: the median of this machine's clock and the other members' clocks.
 
     Attributes:
-        readings: the other members' clocks, by owner. Replace the whole mapping to change it, because any thread may
-            call `now`.
+        readings: a measurement of each other member's clock, by member. Never change this mapping in place, because
+            `now` may be reading it in another thread. Assign a new mapping instead.
     """
 
     def __init__(self) -> None:
         self.readings: Mapping[object, Reading] = {}
 
     def now(self) -> int:
-        """Return the median of the clocks, in Unix milliseconds."""
+        """Return the cluster's time in Unix milliseconds: the median of the clocks of all its members."""
         own = unix_ms()
         if not (readings := self.readings.values()):
             return own

@@ -49,7 +49,11 @@ MAX_REFUSED_MS: Final = 60_000
 
 
 def plan_for(call: lite.RecordedCall, due: int) -> Plan | None:
-    """Return a repeating call's saved `Plan` if that belongs to the round with this due time, or else None."""
+    """Return the `Plan` that is saved in a repeating call, which says when the call fires next.
+
+    Each plan is saved for one repetition of the call. Return None unless the saved plan is for the repetition that was
+    due at `due`.
+    """
     return Plan(call.plan_ms, call.fired_ms) if due and call.plan_due_ms == due else None
 
 
@@ -83,12 +87,16 @@ def next_round(call: lite.RecordedCall, now: int) -> lite.RecordedCallUpdate | N
 
 
 def correction(call: lite.RecordedCall, now: int, longest_wait: int | None = None) -> lite.RecordedCallUpdate | None:
-    """Return the update that moves a call earlier after the clock was set back, or None if its time is right.
+    """Return the update that makes a scheduled call due earlier, because the clock was set back.
+
+    Return None if the call's time needs no correction.
 
     Args:
         call: the scheduled call.
         now: the current time.
-        longest_wait: if the library has chosen the call's time, the most milliseconds that it can have chosen to wait.
+        longest_wait: given only if the library, not the user, has chosen the call's time. It is the longest delay, in
+            milliseconds, that the library can have chosen. A call that is due further in the future than that was
+            scheduled while the clock was ahead.
     """
     update = unchanged(call)
     if call.attempts or call.at_ms > call.due_ms:  # it has failed, or found no room
@@ -126,9 +134,9 @@ class ClockSteps:
         return self._now() - 1000 * asyncio.get_running_loop().time()
 
     def take(self) -> float:
-        """Return by how many ms the clock has jumped since the last reported jump; negative if it was set back.
+        """Return by how many milliseconds the clock has jumped since this method last reported a jump.
 
-        A jump within `SLACK_MS` gives 0.
+        The result is negative if the clock was set back. It is 0 if the jump is no larger than `SLACK_MS`, one second.
         """
         step = self._read_lead() - self._lead
         if abs(step) <= SLACK_MS:

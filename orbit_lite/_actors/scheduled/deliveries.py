@@ -182,9 +182,12 @@ class Deliveries:
         return _ORDINARY
 
     def _longest_wait_of(self, actor: str, call: SavedCall) -> int | None:
-        """Return the most milliseconds by which the library can have postponed one of its own calls.
+        """Return the longest delay, in milliseconds, with which the library can have scheduled this call.
 
-        None means that the call must never be made early. A feature with calls of its own overrides this.
+        A call that is due later than that was scheduled while the clock was ahead, and is moved to an earlier time.
+        None means that the call must never be moved in this way.
+
+        This base method always returns None. A subclass overrides it for the calls that the library schedules itself.
         """
         return None
 
@@ -409,9 +412,10 @@ class Deliveries:
         )
 
     async def _recount(self) -> None:
-        """Update the set of the calls that keep failing: drop any that has succeeded, or was cancelled or parked.
+        """Update the set of scheduled calls that keep failing. Raises OrbitError.
 
-        Raises OrbitError.
+        A call leaves the set if it has succeeded, was cancelled, or was parked: kept for an operator, but no longer
+        retried.
         """
         for number in self._failing - self._under_way.keys():
             stored = await self._store.read(partial(RecordsState.call, number=number))

@@ -23,13 +23,22 @@ _MAX_RANGES: Final = 16
 
 
 class Plan(NamedTuple):
-    """The next time of a repeating call, and the times of its cron rule that have fired."""
+    """The progress of a repeating call: when it fires next, and at which times it has already fired.
+
+    Attributes:
+        time: when the call fires next, in Unix milliseconds.
+        fired: for a cron rule, the time ranges in which the call has already fired, as [start, end, start, end, …].
+            They keep the call from firing twice for the same time after the clock was set back.
+    """
 
     time: int
     fired: Sequence[int] = ()
 
     def after_firing(self, rule: str, now: int) -> Plan:
-        """Return the next plan after the call has fired at `now`. One firing covers all times that were due."""
+        """Return the plan that follows this one, after the repeating call has fired at `now`.
+
+        If several of the rule's times have passed by `now`, the call does not fire again for the missed times.
+        """
         following = next_time(rule, self.time, now)
         if not is_cron(rule):
             return Plan(following)
@@ -70,7 +79,10 @@ def with_fired(fired: Sequence[int], start: int, end: int) -> list[int]:
 
 
 def _first_unfired(fired: Sequence[int], time: int) -> int:
-    """Return `time` if the cron rule has not fired at that time, or else the rule's next unfired time."""
+    """Return the first time of a cron rule, from `time` on, for which the rule has not fired yet.
+
+    `fired` lists the time ranges in which the rule has already fired. Each range ends at a time of the rule.
+    """
     for start, end in _ranges(fired):
         if start <= time < end:
             time = end

@@ -62,7 +62,11 @@ def arguments_for(
 
 
 def write_arguments(binding: Binding, args: Sequence[object], *, is_saved: bool = False) -> str:
-    """Encode arguments that are in the order of `binding` as JSON text; see `arguments_for`."""
+    """Encode the arguments of a scheduled call or a run as JSON text.
+
+    `binding` says to which parameter each value of `args` belongs. With `is_saved`, the text also says which version of
+    its type each argument has; see `arguments_for`.
+    """
     method = binding.method
     values: list[Json] = []
     for arg, (name, form) in zip(args, method.forms(len(args)), strict=True):
@@ -105,7 +109,10 @@ def rule_of(every: Duration) -> str:
 
 
 def first_time(now: int, after: float, at: object, rule: str) -> int:
-    """Return when a new call is due; see `ActorContext.later`. Raises ParseError."""
+    """Return when a new scheduled call is first due, in Unix milliseconds. Raises ParseError.
+
+    `after`, `at` and `rule` come from the options `after`, `at` and `every` of `ActorContext.later`.
+    """
     if at is not None:
         if not isinstance(at, datetime) or at.utcoffset() is None:
             raise ParseError(f"at={quote(str(at))}: must be a datetime with a time zone, which all nodes read alike")

@@ -107,10 +107,10 @@ def _fields(data: bytes, count: int) -> list[str]:
 
 
 def stamped(text: str, random: str, stamp: str) -> tuple[str, str]:
-    """Attach a stamp to an event. A stamp is a text that says which version of its class wrote the event.
+    """Attach a stamp to an event. A stamp is a text that says which version of the event's class wrote the event.
 
-    The stamp is appended to the tag, which is the part of the event's cursor after its number. If the stamp is too long
-    for the tag, it is embedded in the event's JSON text instead.
+    An event's cursor consists of the event's number and a *tag*. The stamp is normally appended to that tag. If the
+    stamp is too long for that, it is embedded in the event's JSON text instead.
 
     Args:
         text: the event, as JSON.
@@ -126,7 +126,10 @@ def stamped(text: str, random: str, stamp: str) -> tuple[str, str]:
 
 
 def stamp_in(cursor: str, text: JsonText) -> str:
-    """Return the stamp that describes an event's class, from the event's cursor or its text; see `stamped`."""
+    """Return an event's stamp, the text that says which version of the event's class wrote the event.
+
+    The stamp is part of the event's cursor, or else is embedded in its JSON text; see `stamped`.
+    """
     return (cursor.endswith(BLANK) and hidden_stamp(text)) or "".join(cursor.split("-", 2)[2:]) or BLANK
 
 

@@ -81,7 +81,11 @@ class Inbox:
         self._wake()
 
     def end(self, error: BaseException | None = None) -> None:
-        """Accept no more updates. `take` then raises `error`; without an error, the subscriber subscribes again."""
+        """Stop accepting updates.
+
+        Once the queued updates have been taken, `take` raises `error`. Without an error, it returns an empty list, and
+        the subscriber then subscribes again.
+        """
         if not self.has_ended:
             self.has_ended, self._error = True, error
             self._wake()
@@ -157,10 +161,14 @@ class Feed(Observer):
     # ------------------------------------------------------------ what the actor does
 
     def note(self, change: Change, commit: asyncio.Future[None] | None, deleted_rows: Changes) -> None:
-        """Observe a change of the actor: notify watchers now, and send the change's events once `commit` is done.
+        """Tell the feed that a change of the actor is being committed.
+
+        The functions in `on_change` are called at once. The events that the change contains are sent to the subscribers
+        once `commit` is done.
 
         Args:
-            deleted_rows: the row changes that a deletion of the actor has discarded. Their events are still sent.
+            deleted_rows: if the actor was deleted, the uncommitted row changes that the deletion has discarded. The
+                events among these rows are still sent.
         """
         events, self._commit = change.spaces.get(EVENTS), commit
         is_deleted = change.state is None or (events is not None and events.is_cleared)
@@ -300,6 +308,9 @@ def too_old(cursor: str) -> CursorExpired:
 
 
 def deleted(cursor: str) -> CursorExpired:
-    """Return the error for a cursor that names none of the actor's events."""
+    """Return the error for a cursor that does not belong to any event of this actor.
+
+    The cursor may be from before the actor was deleted or restored, or from another actor.
+    """
     problem = f"the cursor {cursor} is of another history: the actor was deleted or restored, or is another one"
     return CursorExpired(f"{problem}. Start again", code=Status.NOT_FOUND)

@@ -22,7 +22,8 @@ class _Stream:
     """One stream of updates from another node, with the inboxes of the subscribers that share it.
 
     Attributes:
-        cursor: the cursor of the stream's last update; empty after a draft.
+        cursor: the cursor of the stream's last update. It is empty if that update was a draft, an unsaved value that
+            has no cursor.
     """
 
     __slots__ = ("cursor", "inboxes", "task")

@@ -185,11 +185,12 @@ class Subscribers:
 class _Watch:
     """Calls a watched read-only method after each change of its actor, and sends new results to the subscribers.
 
-    These are ordinary actor calls. They are made one at a time, and are numbered.
+    The method is called like any other method of the actor. The calls are made one at a time, and are numbered.
 
     Attributes:
-        inboxes: a pair for each subscriber's inbox. It has the last result that the subscriber got, and the number of
-            the first call that began after it subscribed. The subscriber gets no results of earlier calls.
+        inboxes: maps each subscriber's inbox to a pair. The first item is the last result that the subscriber got. The
+            second is the number of the first call that began after the subscriber was added. The subscriber gets no
+            results of earlier calls.
     """
 
     def __init__(self, new_call: _NewCall, cell: Cell, feed: Feed, topic: Topic, context: Context) -> None:
@@ -203,7 +204,11 @@ class _Watch:
         self.task = create_task(self._run(), name=f"watch {topic.actor}", context=context)
 
     def add(self, inbox: Inbox) -> None:
-        """Add a subscriber. Its first result comes from a new run, so that it includes the subscriber's own changes."""
+        """Add a subscriber.
+
+        The watched method is called anew for the subscriber's first result. So that result reflects all changes that
+        the subscriber has made to the actor before subscribing.
+        """
         self.inboxes[inbox] = None, self._runs + 1
         self._is_due.set()
 
@@ -240,8 +245,8 @@ class _Watch:
     async def _evaluate(self) -> Update:
         """Call the watched method, and return an update with its result.
 
-        The update also has the cursor of the actor's newest event at the time of the call. It is returned only when the
-        state that the method saw, including that event, is durable.
+        The update also has the cursor of the actor's newest event at the time of the call. This method returns only
+        once that event, and the state that the watched method saw, are durable.
         """
         cell = self._cell
         topic = self._topic

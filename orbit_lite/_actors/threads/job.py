@@ -26,9 +26,10 @@ current_step: ContextVar[StepJobs | None] = ContextVar("orbit_lite.step", defaul
 
 
 class NotBegun(Exception):
-    """Raised when a step that waited for a thread or worker process must no longer begin here.
+    """Raised when a workflow step has waited for a thread or worker process, but may no longer begin on this node.
 
-    That does not count as an attempt. The run's execution decides again whether and where the step runs.
+    This does not count as a failed attempt of the step. The code that executes the workflow run decides anew whether
+    and where the step runs.
     """
 
 
@@ -65,7 +66,7 @@ class StepJobs:
         return all(job.is_queued or job.tasks for job in self.jobs) and any(job.is_queued for job in self.jobs)
 
     def update_limit(self, now: float) -> None:
-        """Pause the step's timeout if the step only waits for a thread now, and otherwise let the timeout run.
+        """Pause the step's timeout while the step is doing nothing but waiting for a thread. Otherwise resume it.
 
         Call this method whenever the state of one of the step's jobs changes.
         """
@@ -234,7 +235,10 @@ class Job:
         return CommitRefused(f"{self.call} has ended, so its thread calls nobody", executed=executed, retryable=False)
 
     async def serve(self, begin: Callable[[], Awaitable[_Result]]) -> _Result:
-        """Await `begin()` in the event loop on behalf of the job's thread, which waits for the result."""
+        """Run async work that the job's thread has requested, such as an actor call, and return its result.
+
+        This method awaits `begin()` in the event loop, while the thread waits for the result.
+        """
         self.check()
         if (task := asyncio.current_task()) is None:
             raise RuntimeError("a thread's calls need a task")

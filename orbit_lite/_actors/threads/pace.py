@@ -62,7 +62,11 @@ class Pace:
         self._logged: dict[str, float] = {}
 
     def allows(self, job: Job) -> bool:
-        """Return whether a job may start now, given how many jobs of its kind run and whether they delay the loop."""
+        """Return whether a job may start on a thread now.
+
+        Jobs of one kind (the same actor method or step function) are limited in how many may run at once. The limit
+        depends on whether such jobs have delayed the event loop.
+        """
         if self._timer is None or job.lane is Lane.WORKER or len(self._working[job.kind]) < self._limit_for(job):
             return True
         self._has_refused = True

@@ -121,7 +121,10 @@ class Threads:
         return [job for job in jobs if job.step is not None and is_wanted(job.step) and not job.released.done()]
 
     def pause_steps(self) -> None:
-        """Give no thread to a step, because the node has begun to shut down. `dismiss_steps` must follow."""
+        """Stop giving threads to workflow steps, because the node has begun to shut down.
+
+        The steps keep waiting, so `dismiss_steps` must be called later.
+        """
         self._lanes[Lane.STEP].is_paused = True
         self._lanes[Lane.WORKER].is_paused = True
 
@@ -138,7 +141,11 @@ class Threads:
         self._dispatch_all()
 
     def update(self, job: Job) -> None:
-        """Note that a job has begun or ceased to wait for actors, was given up, or has ended."""
+        """Update the pool after the state of a job has changed, and start waiting jobs if there is room now.
+
+        Call this when the job's thread begins or stops waiting for an actor call, when the job is abandoned, and when
+        it ends.
+        """
         places = self._lanes[job.lane]
         self._working.discard(job)
         places.holders.discard(job)

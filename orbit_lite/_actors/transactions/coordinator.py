@@ -25,13 +25,13 @@ CANCELLED = "a call of it was cancelled"
 
 
 def is_abandoned(error: BaseException) -> bool:
-    """Return whether an error means that the caller itself has stopped waiting for a transaction's call.
+    """Return whether an error means that the caller itself has stopped waiting for a call within a transaction.
 
-    That is so for a cancellation, and for a timeout on the caller's side. The transaction's coordinator, on another
-    node, may have seen the same call succeed. So the caller must report `CANCELLED` to the coordinator, which then does
-    not commit.
+    That is so for a cancellation, and for a timeout on the caller's side. The transaction's coordinator is on another
+    node, and may have seen the same call succeed. It could then commit a change that the caller believes has failed. So
+    the caller must report `CANCELLED` to the coordinator, which prevents the commit.
 
-    A timeout that the coordinator has sent does not count. Such a timeout is recognised by its metadata.
+    The result is False for a timeout error that the coordinator has sent. Such an error is recognised by its metadata.
     """
     if isinstance(error, TimeoutError):
         return error.executed is not Executed.NO and not error.metadata
@@ -127,11 +127,12 @@ class Coordinator:
         self._open_calls += 1
 
     def end_call(self, held: Held | None, flaw: str = "") -> bool:
-        """Note the end of a call of the attempt.
+        """Note that an actor call of the transaction's attempt has ended.
 
         Args:
-            held: the attempt's lock and change at the called actor, or None if the call did not reach the actor.
-            flaw: why the call's effect is unknown; empty if it is known.
+            held: the called actor's report of the attempt's lock on it, and of its uncommitted change. None if the call
+                did not reach the actor.
+            flaw: if it is unknown what the call has done, the reason for that; otherwise empty.
 
         Returns:
             Whether the actor's node must be told to roll back, because the attempt has ended meanwhile.
@@ -256,15 +257,16 @@ class Coordinator:
             self._is_final = True
 
     def doubt(self) -> TransactionAborted | None:
-        """Return the error that makes the function run again if it may have read inconsistent data, or else None.
+        """Check whether an exception of the transaction's function may stem from reading inconsistent data.
 
-        It is asked after the function has raised, to decide whether that exception is valid.
+        Call this after the function has raised. If its reads may have been inconsistent, return a retryable error,
+        which makes the function run again. Return None if the function's own exception should reach the caller.
         """
         is_sound = self.state is State.RUNNING and self.flaw in ("", CANCELLED)
         return None if is_sound or self._is_final else self.refusal()
 
     def refusal(self) -> TransactionAborted:
-        """Return the error that says why this attempt can no longer make calls or commit."""
+        """Return the error that says why this attempt of the transaction can no longer make calls or commit."""
         problem = self.flaw or f"it is {self.state.value}"
         return TransactionAborted(f"transaction {quote(self.attempt.id)}: {problem}", retryable=not self._is_final)
 

@@ -52,9 +52,13 @@ VISIT = 2
 
 
 def victim_of(cycle: Trail) -> Wait:
-    """Return the wait to end in order to break a cycle: the youngest transaction's, or else the latest wait.
+    """Choose the wait that must fail in order to break a deadlock cycle.
 
-    Transactions whose ids begin with `PROTECTED` are chosen last.
+    That is the wait of the youngest transaction in the cycle. If the cycle has no transaction, it is the wait that
+    began last.
+
+    A transaction whose id begins with `PROTECTED` has methods that must run only once. It is chosen only if the cycle
+    has no other kind of wait.
     """
     return max(cycle.waits, key=_priority)
 
@@ -182,7 +186,10 @@ class DeadlockDetector:
     # ------------------------------------------------------------ the trail
 
     async def _behind(self, actor: Cell, trail: Trail) -> Trail | None:
-        """Follow the waits of the calls or the transaction that keep an actor busy. Return the cycle, if any."""
+        """Continue a deadlock search at a busy actor. Return the cycle that the search finds, or None.
+
+        The search goes on with the transaction that has locked the actor, or else with the actor's running calls.
+        """
         if actor.mailbox.holder is not None:
             return await self.follow_transaction(actor.mailbox.holder, trail)
         for call in actor.mailbox.running:
@@ -276,7 +283,10 @@ class DeadlockDetector:
         return cycle
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """Follow the waits of a transaction's calls. Return the cycle, if there is one. Raises OrbitError."""
+        """Continue a deadlock search at the unfinished calls of a transaction.
+
+        Return the cycle that the search finds, or None. Raises OrbitError.
+        """
         if transaction.coordinator != self.node_id:
             return None if self.others is None else await self.others.follow_transaction(transaction, trail)
         cycle = await self._after(transaction, trail)
@@ -297,29 +307,32 @@ class DeadlockDetector:
         return call.is_waiting and not call.is_over and not (look is not None and look.is_stuck)
 
     def _waits_for_cluster(self, call: ActorCall) -> bool:
-        """Return whether a call is slow only because it waits for the cluster to place its actor, or to commit.
+        """Return whether a call is slow only because the cluster is busy with work that the call waits for.
 
-        The cluster must be busy, not broken. So the result is True only while this node has its lease, which shows that
-        the cluster works.
+        That work is a commit, or assigning the call's actor to a node. A wait for a broken cluster does not count. So
+        the result is True only while this node has its lease, which shows that the cluster works.
         """
         if not call.needs_cluster or call.is_over:
             return False
         return asyncio.get_running_loop().time() >= call.late_at and self.has_lease()
 
     def _query(self, goal: AddressableReference, number: int) -> Trail:
-        """Return the initial trail for a search that only asks the question `number`, such as `ANY_WAIT`.
+        """Return the initial trail (list of waits) for a search that only asks a question about waiting calls.
 
-        Such a search must not end any call. A search that finds a cycle ends the wait that began last. So this trail
-        begins with a dummy wait whose start lies in the future, and the dummy is chosen instead of a real call.
+        `number` identifies the question. For example, `ANY_WAIT` asks whether a call waits for anything.
+
+        The question is sent as an ordinary deadlock search. When such a search finds a cycle, it fails the call whose
+        wait began last. A question must not fail any call. So this trail begins with a dummy wait whose start lies in
+        the future, and the search chooses the dummy instead of a real call.
         """
         return Trail(goal, (Wait(goal, time.time() + 86_400, self.node_id, number, None),))
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a call that was sent to another node waits there.
+        """Return whether a call that was sent to another node is waiting there instead of running.
 
         Args:
             call: the call to look for.
-            seconds: how long it has waited so far.
+            seconds: how long the call has waited so far.
         """
         if not (call.away and call.id) or call.is_waiting:
             return False

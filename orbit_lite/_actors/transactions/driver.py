@@ -212,7 +212,11 @@ class Transactions:
         return known if known is not None and known.is_committed else None
 
     async def outcome(self, transaction: str) -> Outcome:
-        """Return how a transaction ended. If it has not committed by now, neither it nor a retry of it ever does."""
+        """Return how the transaction with this id has ended.
+
+        If it has not committed yet, it is aborted for good: neither its running attempts nor their retries can commit
+        afterwards.
+        """
         outcome = await self.recall(transaction) or await self.records.settle(transaction, is_final=True)
         if outcome.is_committed:
             await self.records.begin(transaction, self.records.index)  # raises if a restore may have undone it
@@ -252,7 +256,10 @@ class Transactions:
     async def take_part(
         self, call: ActorCall, attempt: TransactionContext, run_in_cell: Callable[[ActorCall], Awaitable[JsonText]]
     ) -> JsonText:
-        """Run a call of a transaction in its cell. The calls that the method makes belong to the transaction, too."""
+        """Run a transaction's call of an actor on this node, by awaiting `run_in_cell(call)`.
+
+        The calls that the actor's method makes belong to the transaction, too.
+        """
         call.caller = call.caller if call.is_accepted and call.id else None  # the call must not derive its id from it
         run = self.find(attempt) if attempt.coordinator == self.node_id else RemoteRun(self.owner, self.others, attempt)
         scope = Scope(run)
@@ -294,18 +301,19 @@ class Transactions:
         return self._others
 
     async def ask(self, attempt: TransactionContext, wound: bool) -> State | None:
-        """Return an attempt's state from its coordinator on any node, or None if the coordinator does not know it.
+        """Ask the coordinator of a transaction's attempt, on whichever node, for the attempt's state.
 
-        With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
+        Return None if the coordinator does not know the attempt. With `wound`, the coordinator first aborts the
+        attempt, unless it has already sent the attempt's commit to the log.
         """
         if attempt.coordinator != self.node_id:
             return await self.others.ask(attempt, wound=wound)
         return self.answer(attempt, wound=wound)
 
     def answer(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """Return the state of an attempt that this node coordinates, or None if it is unknown.
+        """Return the state of a transaction's attempt that this node coordinates, or None if it is unknown here.
 
-        With `wound`, first abort the attempt, unless its commit is proposed.
+        With `wound`, first abort the attempt, unless its commit has already been sent to the log.
         """
         run = self._runs.get(attempt)
         if run is None:
@@ -337,7 +345,10 @@ class Transactions:
             return False  # the node will ask for the outcome itself
 
     def undo(self, homes: Iterable[NodeId], attempt: TransactionContext) -> None:
-        """Roll an attempt back on this node at once, and on the other nodes among `homes` in the background."""
+        """Roll back an attempt of a transaction: at once on this node, and in the background on other nodes.
+
+        `homes` are the nodes on which the attempt may have locked actors.
+        """
         self.locks.roll_back(attempt)
         self.undo_elsewhere(homes, attempt)
 
@@ -373,15 +384,19 @@ class Transactions:
         yield from self.locks.views()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield the metrics that count this coordinator's attempts by outcome. Wounded ones also count as aborted."""
+        """Yield the metrics that count the transaction attempts that this node has coordinated, by outcome.
+
+        An attempt that an older transaction has aborted counts both as "wounded" and as "aborted".
+        """
         for state in (State.COMMITTED, State.ABORTED, State.WOUNDED):
             yield Sample(f"orbit_tx_{state.value}_total", self.tally[state])
 
 
 class LocalRun:
-    """One attempt of a transaction that this node coordinates: it makes the calls, and commits or rolls back.
+    """One attempt of a transaction that this node coordinates. It makes the actor calls, and commits or rolls back.
 
-    It implements `Run`, both for a function on this node and for clients and actors elsewhere.
+    It implements `Run`. The transaction's function may run on this node. This object also serves the requests of
+    clients, and of actors on other nodes, that act within the attempt.
     """
 
     def __init__(self, transactions: Transactions, attempt: TransactionContext, *, is_named: bool) -> None:
@@ -483,7 +498,11 @@ class LocalRun:
                 self._transactions.undo([held.home], self.attempt)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """Begin a nested transaction with an id if `result` is None, or else end it; see `Joined.nest`."""
+        """Begin or end the nested transaction whose id is `transaction`.
+
+        Pass None as `result` to begin it, and its JSON result to end it. When beginning, a committed outcome means that
+        this id has already run, and must not run again; see `Joined.nest`.
+        """
         if result is not None:
             self._coordinator.end_nested(transaction, result)
             return Outcome(is_committed=False)
@@ -491,9 +510,10 @@ class LocalRun:
         return begun if isinstance(begun, Outcome) else self._coordinator.begin_nested(transaction, begun)
 
     async def _call_interruptibly(self, request: InvocationRequest, timeout: float | None) -> JsonText:
-        """Make a call of the transaction so that an older transaction can interrupt it, by `wound`.
+        """Make an actor call for this transaction, in a way that lets an older transaction interrupt the call.
 
-        `wound` cancels the calling task. This method then raises the reason for the abort instead of CancelledError.
+        An older transaction aborts this one by calling `wound`, which cancels the task that makes the call. This method
+        then raises TransactionAborted instead of CancelledError.
         """
         task = asyncio.current_task()
         if task is None:
@@ -523,7 +543,10 @@ class LocalRun:
         self._coordinator.spoil(flaw)
 
     def wound(self) -> None:
-        """Abort the attempt for an older transaction, unless its commit is proposed. Its function runs again."""
+        """Abort this attempt in favour of an older transaction. The transaction's function will then run again.
+
+        This has no effect if the attempt's commit has already been sent to the log.
+        """
         if self._coordinator.wound():
             self.has_yielded = True
             self._cut_calls()
@@ -578,7 +601,10 @@ class LocalRun:
         return await self._learn(proposal, changes)
 
     async def _commit_outside(self, changes: ChangeSet) -> None:
-        """Commit the changes once all external participants are ready. Raises as `Records.commit`."""
+        """Commit a transaction in which participants outside the cluster's log take part, by two-phase commit.
+
+        `changes` are committed once all those participants have prepared. Raises the same errors as `Records.commit`.
+        """
         commit = self._transactions.commit_outside
         if commit is None:
             raise InternalError("somebody outside takes part, and nobody can tell them")
@@ -666,7 +692,10 @@ class LocalRun:
             raise refusal
 
     async def abandon(self) -> None:
-        """End the attempt without waiting, and undo it unless its commit is proposed."""
+        """End the transaction's attempt, without waiting for other nodes.
+
+        The attempt is rolled back, unless its commit has already been sent to the log.
+        """
         if self.state in _OPEN:
             self._transactions.forget(self.attempt, is_aborted=True)
             if self._coordinator.give_up():
@@ -682,7 +711,10 @@ def _lost_lock() -> TransactionAborted:
 
 
 class RemoteRun:
-    """A proxy for an attempt that another node coordinates. Methods on this node make their nested calls through it."""
+    """A proxy for an attempt of a transaction that another node coordinates.
+
+    When the transaction calls an actor on this node, the actor's method makes its own actor calls through this proxy.
+    """
 
     def __init__(self, owner: object, others: OtherCoordinators, attempt: TransactionContext) -> None:
         self.owner = owner
@@ -707,7 +739,10 @@ class RemoteRun:
         return parse_result(result, method=method)
 
     async def nest(self, transaction: str, result: str | None) -> Outcome:
-        """Ask the coordinator to begin a nested transaction if `result` is None, or else to end it."""
+        """Ask the coordinator to begin or end the nested transaction whose id is `transaction`.
+
+        Pass None as `result` to begin it, and its JSON result to end it.
+        """
         return await self._others.nest(self._attempt, transaction, result)
 
     def spoil(self, flaw: str) -> None:

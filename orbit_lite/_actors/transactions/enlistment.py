@@ -135,7 +135,10 @@ async def _enlist(
 
 
 class OwnActor(Enlistment):
-    """The coordinator's handle on the actor whose method has begun the transaction. Creating it locks the actor."""
+    """Represents, for a transaction's coordinator, the actor whose method has begun the transaction.
+
+    That actor takes part in the transaction, so the constructor locks it.
+    """
 
     def __init__(self, cell: Cell, locks: Locks, turn: Turn, run: LocalRun, *, is_task: bool) -> None:
         super().__init__(turn, run, run.wound)
@@ -149,20 +152,20 @@ class OwnActor(Enlistment):
         turn.turns.wake()
 
     def before_call(self, reference: AddressableReference) -> None:
-        """Check a call that the transaction is about to make, and abort the attempt if the call must wait.
+        """Abort the transaction's attempt if its next call, to the actor `reference`, cannot be made now.
 
-        That is so if a task that the actor's method has started runs the transaction, and the call goes to that same
-        actor. The transaction is then retried after the method has ended.
+        That happens in one case. The actor's method has started a background task, the task runs this transaction, and
+        the transaction calls that same actor. The transaction is then retried after the method has ended.
         """
         if self._is_task and reference == self._cell.reference:
             self.calls_own_actor = True
             self._wound()
 
     def written(self, *, is_commit: bool) -> Held:
-        """Return the actor's part of the transaction's commit: its lock, and the changes its method has made so far.
+        """Return this actor's contribution to the transaction's commit: its lock, and its method's changes so far.
 
-        If the commit changes any actor, the call of the actor's method counts as executed from then on, although that
-        method has not returned yet.
+        The method that began the transaction is still running. But once the transaction commits a change of any actor,
+        the call of that method has had an effect, and so counts as executed.
 
         Args:
             is_commit: whether the transaction changes anything besides this actor.

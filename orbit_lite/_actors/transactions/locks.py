@@ -42,17 +42,19 @@ _REMEMBERED = ANSWERS_KEPT / 2
 
 @dataclass(eq=False, repr=False, slots=True)
 class _Holding:
-    """The locks of one attempt on this node. All ages are seconds since `began`.
+    """The locks that one attempt of a transaction holds on this node.
+
+    `patience`, `asked` and `lost` are times, in seconds since `began`.
 
     Attributes:
-        number: identifies these locks, so that the coordinator notices if they were lost and taken again.
+        number: identifies this set of locks, so that the coordinator notices if they were lost and taken again.
         began: the event loop's time at the first lock.
-        patience: the age until which this node does not ask the coordinator about the attempt.
+        patience: until this time, the node does not ask the coordinator whether the attempt is still running.
         cells: the locked actors.
-        asked: the age at which this node last asked the coordinator.
-        lost: the age at which to stop waiting for a silent coordinator; None if it answered the last question.
-        is_asked: a question is under way.
-        is_in_doubt: a warning was logged that the outcome cannot be found out.
+        asked: when this node last asked the coordinator.
+        lost: when to give up on a coordinator that does not answer; None if it answered the last question.
+        is_asked: a question to the coordinator is under way.
+        is_in_doubt: a warning was logged that the attempt's outcome cannot be found out.
     """
 
     number: int
@@ -120,21 +122,30 @@ class Locks:
         return holding is not None and cell in holding.cells
 
     def number(self, attempt: TransactionContext) -> int:
-        """Return the number that identifies the attempt's locks on this node, or 0 if it has none; see `Held`."""
+        """Return the number that identifies the locks of a transaction's attempt on this node; 0 if it has none.
+
+        The coordinator gets this number in `Held`. A changed number tells it that the locks were lost and taken again.
+        """
         holding = self._held.get(attempt.id, {}).get(attempt)
         return 0 if holding is None else holding.number
 
     # ------------------------------------------------------------ ends
 
     def roll_back(self, attempt: TransactionContext) -> bool:
-        """Undo what an attempt did here. Return False if it had lost a lock, so that its reads may be stale."""
+        """Undo the changes of a transaction's attempt to the actors of this node, and unlock these actors.
+
+        Return False if the attempt had already lost a lock here. What it has read may then be out of date.
+        """
         if (holding := self._remove(attempt)) is None:
             return False
         were_held = [cell.unlock(attempt, None) for cell in holding.cells]
         return all(were_held)
 
     def commit(self, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """Apply the committed changes to the attempt's actors, and unlock them. No effect if its locks have ended."""
+        """Apply a transaction's committed changes to the actors that its attempt has locked here, and unlock them.
+
+        Do nothing if these locks were already released.
+        """
         if (holding := self._remove(attempt)) is None:
             return
         self._usual *= 1.05 if asyncio.get_running_loop().time() - holding.began > self._usual else 0.95
@@ -157,13 +168,14 @@ class Locks:
                 self._settled(attempt, is_committed=False)
 
     def _settled(self, attempt: TransactionContext, *, is_committed: bool) -> None:
-        """Unlock the actors of an attempt that the log has committed or aborted, if they are still locked.
+        """Handle the news that the log has committed or aborted a transaction's attempt: unlock its remaining actors.
 
-        If the attempt has committed, these actors have missed its changes, so they must reload their state. That
-        happens if the coordinator's message was lost, or if the commit reached this node as part of a snapshot.
+        If an actor is still locked after a commit, it has not received the committed change, and so must reload its
+        state. That happens if the coordinator's message was lost, or if the commit reached this node as part of a
+        snapshot.
 
-        They also reload after an abort if their locks are old. The store remembers a commit only for a limited time,
-        and afterwards reports it like an abort.
+        An actor also reloads after an abort, if it was locked long ago. The store remembers a commit only for a limited
+        time, and afterwards reports it as an abort. So the attempt may in fact have committed.
         """
         if (holding := self._held.get(attempt.id, {}).get(attempt)) is None:
             return
@@ -228,7 +240,11 @@ class Locks:
             holding.is_asked = False
 
     async def _state_of(self, attempt: TransactionContext, holding: _Holding, wound: bool) -> State | None:
-        """Return the attempt's state; None if its coordinator does not know it, or has been silent for too long."""
+        """Ask the coordinator of a transaction's attempt for the attempt's state.
+
+        Return None if the coordinator does not know the attempt, or has not answered for too long. Until then, an
+        attempt whose coordinator does not answer counts as RUNNING.
+        """
         try:
             state = await self._ask(attempt, wound)
         except OrbitError as error:

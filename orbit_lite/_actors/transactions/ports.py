@@ -39,17 +39,24 @@ class OtherCoordinators(Protocol):
         ...
 
     async def join(self, request: InvocationRequest, *, timeout: float | None) -> JsonText:
-        """Make a call within the request's attempt, through its coordinator. Return the result. Raises OrbitError."""
+        """Send an actor call that belongs to a transaction to the transaction's coordinator, which makes the call.
+
+        Return the call's result. Raises OrbitError.
+        """
         ...
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
-        """Begin or end a nested transaction at the attempt's coordinator; see `Joined.nest`. Raises OrbitError."""
+        """Ask the coordinator of `attempt` to begin or end the nested transaction whose id is `transaction`.
+
+        Pass None as `result` to begin it, and its JSON result to end it; see `Joined.nest`. Raises OrbitError.
+        """
         ...
 
     async def ask(self, attempt: TransactionContext, *, wound: bool) -> State | None:
-        """Ask a transaction's coordinator for an attempt's state; None if it does not know it. Raises OrbitError.
+        """Ask the coordinator of a transaction's attempt for the attempt's state. Raises OrbitError.
 
-        With `wound`, the coordinator first aborts the attempt, unless its commit is proposed.
+        Return None if the coordinator does not know the attempt. With `wound`, the coordinator first aborts the
+        attempt, unless it has already sent the attempt's commit to the log.
         """
         ...
 

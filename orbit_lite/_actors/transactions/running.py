@@ -30,10 +30,10 @@ _PAUSE = Backoff(0.004, longest=0.25, growth=2.0, low=0.25, high=1.0)
 
 
 class Run(Joined, Protocol):
-    """One attempt of a transaction, as the code that runs the transaction's function controls it.
+    """One attempt of a transaction. The code that runs the transaction's function ends the attempt through it.
 
-    `commit` and `roll_back` raise TransactionAborted if the attempt has changed nothing. If that error is retryable,
-    the function must run again.
+    `commit` and `roll_back` raise TransactionAborted if the attempt was aborted, so that none of its changes took
+    effect. If that error is retryable, the transaction's function must run again.
     """
 
     #: Functions that the caller must await after the commit, each with a deadline.
@@ -59,7 +59,11 @@ class Run(Joined, Protocol):
         ...
 
     async def roll_back(self) -> None:
-        """Undo the attempt, because its function raised. If this returns, the function's reads were consistent."""
+        """Undo the attempt, because the transaction's function has raised an exception.
+
+        If this method returns normally, the function has read consistent data, so its exception is valid. Otherwise the
+        method raises TransactionAborted.
+        """
         ...
 
     async def abandon(self) -> None:
@@ -185,7 +189,11 @@ async def _run_in(scope: Scope, function: Callable[..., Awaitable[_Result]], arg
 async def _begin(
     begin: Callable[[int | None], Awaitable[Run | Outcome]], since: int | None, deadline: float
 ) -> Run | Outcome:
-    """Begin an attempt. Retry until the deadline while the database cannot tell whether the id has committed."""
+    """Begin an attempt of a transaction, by calling `begin`.
+
+    That first checks whether a transaction with the same id has already committed. If the database is unavailable for
+    this check, retry until the deadline.
+    """
     while True:
         try:
             return await begin(since)
@@ -217,7 +225,7 @@ async def _last_word(error: Exception, settle: Callable[[], Awaitable[Outcome]] 
 
 
 class _Again(Exception):
-    """Raised when an attempt has changed nothing and the transaction should be retried."""
+    """Raised when an attempt of a transaction was aborted without any effect, and another attempt should follow."""
 
 
 async def _call(

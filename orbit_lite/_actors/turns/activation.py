@@ -76,7 +76,7 @@ class Activation:
 
     @property
     def has_changed(self) -> bool:
-        """Whether the calls since the last accepted change did anything that must be saved."""
+        """Whether the actor's calls have made changes that must be saved, and whose commit has not begun yet."""
         return self.state != self.saved or bool(self._later or self.answers) or self.buffer.has_pending
 
     def record(self, call: LaterCall | str) -> None:
@@ -107,16 +107,17 @@ class Activation:
         return len(self._later)
 
     def forget_recorded(self, keep: int = 0) -> None:
-        """Drop the calls that the running method has scheduled or cancelled, because the method failed.
+        """Undo the running method's requests to schedule or cancel calls, because the method has failed.
 
         Args:
-            keep: how many of them stay, as `count_recorded` returned it earlier.
+            keep: how many of the oldest uncommitted requests stay in effect. Pass an earlier result of
+                `count_recorded`.
         """
         del self._later[max(keep, self._kept) :]
         self.answers = _NOTHING
 
     def keep(self, state: bytes | None) -> None:
-        """Make the state and writes of a successful call the basis for the next call.
+        """Note that a call has succeeded: the next call starts from the state and the rows that this call has left.
 
         Args:
             state: the encoded state, or None if the call deleted the actor's record.
@@ -126,9 +127,9 @@ class Activation:
         self.buffer.keep()
 
     def take_back(self) -> None:
-        """Undo `keep` for a method that is still running, so that its changes count as unfinished again.
+        """Undo `keep`, which has marked the changes of a method that is still running as successful.
 
-        The calls that the method has scheduled are not dropped.
+        The changes count as unfinished again. The calls that the method has scheduled are not dropped.
         """
         self.state, self._kept, self.buffer.kept = self.saved, 0, NO_CHANGES
 
@@ -139,13 +140,14 @@ class Activation:
         self.buffer.roll_back()
 
     def change(self, answers: Mapping[str, str] = _NOTHING, repeated: Mapping[str, str] = _NOTHING) -> Change:
-        """Return the change to commit for all calls since the last accepted change.
+        """Build the `Change` that commits everything that the actor's calls have done since the last commit began.
 
-        If the calls only read, the change leaves the record's version as it is.
+        If the calls have only read, the change leaves the record's version as it is.
 
         Args:
-            answers: the answers to save, by call id.
-            repeated: the answers to calls that came more than once, by call id. The next activation inherits them.
+            answers: the results of calls to save, by call id.
+            repeated: the results of calls that have arrived more than once, by call id. The actor's next activation
+                gets these results when it loads the actor.
         """
         if self.answers:
             answers = {**self.answers, **answers}
@@ -164,10 +166,10 @@ class Activation:
         )
 
     def accept(self, change: Change, *, now: Callable[[], float]) -> None:
-        """Note that a change is on its way to the log, so that the next change builds on it.
+        """Note that a change of the actor is being committed, so that the next change builds on it.
 
-        This does not wait for the commit. If the commit fails, the whole activation ends, so nothing has to be undone
-        here.
+        This does not wait for the commit. Nor does it ever have to be undone, because a failed commit ends the whole
+        activation.
         """
         self.version, self.answers = change.version, _NOTHING
         self.saved = self.state = change.state

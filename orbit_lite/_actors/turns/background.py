@@ -41,7 +41,10 @@ _PER_BYTE = 1e-5
 
 
 class Suspect(enum.IntEnum):
-    """The kind of background work that may have changed the state through a reference that it has kept."""
+    """The kind of background work, a task or a thread, that may have changed the actor's state unnoticed.
+
+    Such work can keep a reference to a part of the state, and change that part without accessing `self.state`.
+    """
 
     NOBODY = 0
     TASK = 1  # until a comparison finds that no ended turn is alive
@@ -50,11 +53,15 @@ class Suspect(enum.IntEnum):
 
 @dataclass(eq=False, repr=False, slots=True)
 class BackgroundTasks:
-    """Decides when the background tasks of one activation may change the actor, and commits their changes.
+    """Decides when the background tasks of one active actor may change the actor, and commits their changes.
+
+    A background task is a task that one of the actor's methods has started, and that outlives the method.
 
     Attributes:
         is_touched: a background task has accessed the state since the last `save`.
-        ended: the ended turns that something still refers to. A WeakSet would cost each call three Python calls.
+        ended: weak references to the turns (executions of methods) that have ended, but that something, such as a task,
+            still refers to. This is a plain set, because a WeakSet would add three Python function calls to each actor
+            call.
     """
 
     _state: WorkingState
@@ -69,7 +76,10 @@ class BackgroundTasks:
     _replaced: tuple[object, bytes | None] | None = None
 
     def admit(self, *, is_enlisted: bool) -> bool:
-        """Return whether a background task may change the actor now. If so, the change is saved soon."""
+        """Return whether a background task may change the actor now.
+
+        If so, also arrange that whatever the task changes is committed soon.
+        """
         host = self._state.host
         if self.is_touched:
             return True
@@ -89,7 +99,7 @@ class BackgroundTasks:
         return True
 
     def has_threads(self) -> bool:
-        """Return whether a blocking method may change the state at any moment."""
+        """Return whether a running call of the actor uses a thread, which may change the state at any moment."""
         return any(call.jobs for call in self._state.host.mailbox.running) or any(
             turn.call.jobs for turn in self._running
         )
@@ -101,14 +111,17 @@ class BackgroundTasks:
         return self._frozen[1]
 
     def catch_up(self) -> None:
-        """Commit what tasks outside the running turns have changed through `self.state` or `later`."""
+        """Commit the changes that background tasks have made through `self.state` or `context.later`."""
         if self.is_touched and get_ident() == self._thread:
             self.save()
 
     def compare(self) -> None:
-        """Commit the changes of background tasks, also those made through a kept reference into the state.
+        """Commit the changes that background tasks have made to the actor's state.
 
-        Call it only when no turn or transaction has unsaved changes, because those would be committed too.
+        This also finds changes that a task has made without accessing `self.state`, through a reference to a part of
+        the state that it got earlier.
+
+        Call it only when no running method or transaction has unsaved changes, because those would be committed too.
         """
         if self.is_touched or (self._suspect and not self._running and not self.has_threads()):
             if self._suspect is not Suspect.THREAD:
@@ -134,11 +147,14 @@ class BackgroundTasks:
 
     @property
     def has_tasks(self) -> bool:
-        """Whether an earlier turn may have left a task behind."""
+        """Whether a method of the actor that has already ended may have left a task running."""
         return self._timer is not None
 
     def watch(self) -> None:
-        """Check the actor's state for changes at intervals, if an ended turn has left a task or a callback behind."""
+        """Start to check the actor's state for changes at intervals, if background code may change it.
+
+        That is so if a method that has ended has left a task or a callback behind.
+        """
         if self.ended:
             self._suspect = self._suspect or Suspect.TASK
             if self._timer is None:

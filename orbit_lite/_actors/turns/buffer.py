@@ -255,7 +255,10 @@ class WriteBuffer:
         return self._headers.get(space, b"") if layer is None or layer.header is None else layer.header
 
     def view(self, space: str, *, with_pending: bool = True) -> View:
-        """Return the buffered changes to a space (a named group of rows). A page from the store may lack them."""
+        """Return the buffered changes to a space (a named group of rows).
+
+        The store may not have these changes yet, so a reader must apply them to the rows that it gets from the store.
+        """
         if not self.header(space, with_pending=with_pending):
             return _EMPTY
         if space not in self._merged:
