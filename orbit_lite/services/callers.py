@@ -48,16 +48,17 @@ SHARD_METADATA = "orbit-shard"
 
 
 def addressed_to(shard: NodeId) -> dict[str, str] | None:
-    """Return the metadata that tells a node's main port to forward a request to this shard; None for shard 0.
+    """Return the gRPC metadata that makes a node forward a request to `shard`, one of the node's processes.
 
-    It is for requests that name no actor.
+    Use it for requests that name no actor, from which the node could tell the shard. Return None for shard 0, which
+    needs no such metadata.
     """
     index = split_shard(shard)[1]
     return {SHARD_METADATA: str(index)} if index else None
 
 
 def check_node(call: CallContext | None) -> None:
-    """Raise ClusterError (PERMISSION_DENIED) unless a node makes the call."""
+    """Raise ClusterError (PERMISSION_DENIED) unless the gRPC call `call` comes from a node rather than a client."""
     if call is None or CLUSTER_METADATA not in call.metadata or not _is_node(call.peer.identity):
         raise ClusterError("only nodes of the cluster may ask for this", code=Status.PERMISSION_DENIED)
 
@@ -89,7 +90,13 @@ def _is_node(identity: Caller | None) -> bool:
 
 
 def check_voter(what: str) -> None:
-    """Raise AuthenticationError if the caller has a certificate without the role `voter`."""
+    """Refuse the current caller if it has a certificate, and that certificate lacks the role `voter`.
+
+    The refusal is an AuthenticationError. A caller without a certificate passes.
+
+    Args:
+        what: the action, which completes the message "only voters may".
+    """
     call = current_call()
     identity = None if call is None else call.peer.identity
     if identity is not None and Role.VOTER not in identity.roles:
@@ -109,7 +116,11 @@ def check_name(node_id: NodeId, kind: type[ClusterError] = ClusterError) -> None
 
 
 def caller_metadata() -> tuple[tuple[str, str], ...]:
-    """Return the metadata that names the client whose call is being served, for downstream calls."""
+    """Return gRPC metadata that identifies the client whose call this node is serving.
+
+    Attach it to the calls that this node makes on that client's behalf. The result is empty if the caller has no
+    identity, or is itself a node.
+    """
     identity = current_identity()
     if not isinstance(identity, Identity) or Role.NODE in identity.roles:
         return ()

@@ -41,10 +41,12 @@ class ServingStatus(enum.IntEnum):
 
 
 class HealthState:
-    """The health status of each service, by name. Use it from one event loop.
+    """The health status of each gRPC service, by name. Use it from one event loop.
 
-    The name "" stands for the whole process, and is SERVING from the start. Watches are limited because health is open
-    to everyone, so a peer must not be able to open any number of them.
+    The name "" stands for the whole process, and is SERVING from the start.
+
+    A watch is a subscription to the status of one service. Anyone may call the health service, so the number of watches
+    is limited.
 
     Args:
         services: further names that are SERVING from the start.
@@ -93,7 +95,7 @@ class HealthState:
             self.set(service, ServingStatus.NOT_SERVING)
 
     def close(self) -> None:
-        """End all current and future watches. They still get all earlier changes."""
+        """End all watches, including any that are opened later. Each watch first yields the statuses queued for it."""
         self._is_closed = True
         for watch in self._watches:
             watch.end()
@@ -129,7 +131,10 @@ class HealthState:
 
 
 class HealthWatch:
-    """Yields the status of one service, first the current one and then every change. For one task."""
+    """An async iterator that yields the current health status of one service, and then each change.
+
+    Only one task may iterate over it.
+    """
 
     #: Changes that wait for a slow watcher; with one more, only the latest is kept.
     BACKLOG = 16
@@ -153,7 +158,7 @@ class HealthWatch:
         self._news.set()
 
     def end(self) -> None:
-        """End the watch after the changes that are waiting."""
+        """Make this watch stop once it has yielded the statuses that are already queued."""
         self._has_ended = True
         self._news.set()
 
@@ -184,9 +189,10 @@ class HealthWatch:
 
 
 class OrbitHealthService(ClosingService, shared.HealthServiceBase):
-    """`orbit.shared.HealthService`: Check and Watch of "" and of every name that the state knows.
+    """Implements Orbit-RS's health protocol, `orbit.shared.HealthService`, with its methods Check and Watch.
 
-    Clients of Orbit-RS ask for "orbit". That means the whole process, too, unless the state has a service of this name.
+    Callers may ask about any service in the `HealthState`, or about "", which means the whole process. Clients of
+    Orbit-RS ask about "orbit". That also means the whole process, unless the `HealthState` has a service of this name.
     """
 
     def __init__(self, state: HealthState | None = None) -> None:
@@ -203,7 +209,10 @@ class OrbitHealthService(ClosingService, shared.HealthServiceBase):
     async def watch(
         self, health_check_request: shared.HealthCheckRequest
     ) -> AsyncGenerator[shared.HealthCheckResponse, None]:
-        """Yield the status now and at every change, until the state is closed. Orbit-RS ends after one message."""
+        """Yield a service's current health status, and then each change, until the `HealthState` is closed.
+
+        This differs from an Orbit-RS server, which ends the stream after its first message.
+        """
         with self.state.subscribe(self._name(health_check_request), connection=_connection()) as watch:
             async for status in watch:
                 yield _orbit_response(status)
@@ -234,14 +243,17 @@ class GrpcHealthService(ClosingService, v1.HealthBase):
         return v1.HealthListResponse({service: _grpc_response(status) for service, status in statuses.items()})
 
     async def watch(self, health_check_request: v1.HealthCheckRequest) -> AsyncGenerator[v1.HealthCheckResponse, None]:
-        """Yield the status now, even SERVICE_UNKNOWN, and at every change, until the state is closed."""
+        """Yield a service's current health status, and then each change, until the `HealthState` is closed.
+
+        An unknown service name is no error here: its status is SERVICE_UNKNOWN.
+        """
         with self.state.subscribe(health_check_request.service, connection=_connection()) as watch:
             async for status in watch:
                 yield _grpc_response(status)
 
 
 def _connection() -> Hashable:
-    """Return the address that identifies the caller's connection. Peers on a Unix socket have none."""
+    """Return the current caller's network address, which identifies its connection. A Unix socket gives none."""
     call = current_call()
     return call.peer.addr() if call is not None else None
 

@@ -22,9 +22,10 @@ _ORBIT_WATCH = Method(
 
 
 class HealthClient:
-    """Check and Watch over `channel`, using `grpc.health.v1`, or `orbit.shared` if the peer lacks the former.
+    """A client that checks or watches the health of the gRPC server behind `channel`.
 
-    The first call finds out which protocol the peer speaks.
+    It speaks the standard protocol `grpc.health.v1`. If the server lacks that, it falls back to Orbit-RS's protocol
+    `orbit.shared`. The first call finds out which protocol the server speaks.
     """
 
     def __init__(self, channel: Any) -> None:

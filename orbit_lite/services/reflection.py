@@ -112,7 +112,11 @@ class _Reflection(ClosingService):
                 return _failure(proto, Status.INVALID_ARGUMENT, "the request has no known question")
 
     def _with_dependencies(self, proto: Any, file: ProtoFile, sent: set[str]) -> dict[str, Any]:
-        """Return the file, even if it was sent before, and all files that it needs and that were not sent yet."""
+        """Build a reflection answer with the descriptors of `file` and of all files that it imports, even indirectly.
+
+        `sent` names the files that the client already has. Such imports are left out, but `file` itself is always
+        included. The files in the answer are added to `sent`.
+        """
         found = {file.name: file}
         waiting = [file]
         while waiting:

@@ -75,7 +75,11 @@ class ReflectionClient:
         return await self._talk(collect)
 
     async def _talk(self, conversation: Callable[[_Ask], Coroutine[Any, Any, _T]]) -> _T:
-        """Hold a conversation on one stream, in the first version that the server knows."""
+        """Open a reflection stream, run `conversation` on it, and return that function's result.
+
+        `conversation` gets a function that sends one question. If the server does not implement reflection v1, the
+        conversation is repeated with v1alpha.
+        """
         while True:
             version, proto = self._versions[0]
             path = f"/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo"
@@ -112,7 +116,7 @@ async def _ask(call: Any, proto: Any, question: str, value: str) -> Any:
 
 
 def _add(pool: DescriptorPool, answer: Any) -> int:
-    """Add the files of an answer. Return their size in bytes."""
+    """Add the file descriptors in a reflection answer to `pool`. Return their total size in bytes."""
     files: list[bytes] = answer.file_descriptor_proto
     for file in files:
         pool.add(file)

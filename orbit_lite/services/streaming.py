@@ -10,10 +10,13 @@ __all__ = ["ClosingService", "ReplyStream"]
 
 
 class ReplyStream(Protocol):
-    """An object through which a server sends the replies of a call. grpclib and `orbit_lite.rpc` both fit it."""
+    """The interface through which a server sends the replies of a gRPC call.
+
+    The server streams of grpclib and of `orbit_lite.rpc` both implement it.
+    """
 
     async def send_message(self, message: Any, /) -> None:
-        """Send one reply; wait as long as the client's flow control is full."""
+        """Send one reply. If the client's flow-control window is full, wait until it has room."""
         ...
 
 

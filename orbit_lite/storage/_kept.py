@@ -68,13 +68,13 @@ def first_loaded(connection: sqlite3.Connection, state: State) -> int:
 
 
 def read(connection: sqlite3.Connection, state: State, first: int, last: int, max_bytes: int) -> Packed:
-    """Read the log entries from `first` to `last`, but stop early once they reach about `max_bytes`.
+    """Read the log entries from the index `first` to `last`, but stop early once they reach about `max_bytes`.
 
-    At least two entries are read, whatever the limits.
+    The entries `first` and `first + 1` are always read, even if that goes beyond `last` or `max_bytes`.
 
     Raises:
         LookupError: The entry `first` was already dropped from the log.
-        Damaged: The entry before `first`, whose checksum is needed to check the others, is missing.
+        Damaged: The entry before `first` is missing. Its checksum is needed to verify the entries that follow.
     """
     if first <= state.base:
         raise LookupError(f"entry {first} was dropped")

@@ -12,7 +12,7 @@ from orbit_lite.storage import BackupReport, begin_backup
 
 @deprecated("use begin_backup(store, out)()")
 def write_backup(store: LogStore, out: IO[bytes], *, through: int | None = None) -> BackupReport:
-    """Write the bytes of `export_snapshot` to an open file, which is not made durable."""
+    """Write a backup of `store` to the open file `out`, in the format of `export_snapshot`. Do not sync the file."""
     return begin_backup(store, out, through=through)()
 
 

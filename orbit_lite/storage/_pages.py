@@ -95,18 +95,21 @@ class PageFile:
 
     @property
     def version(self) -> int:
-        """The user version in the header."""
+        """The value of SQLite's `PRAGMA user_version`, read from the file's header."""
         return self._header_field(_USER_VERSION_AT)
 
     def _header_field(self, at: int) -> int:
         return int.from_bytes(self._page(1)[at : at + 4])
 
     def schema(self) -> Iterator[Row | None]:
-        """Yield the rows of the table that lists all tables and indexes, and None wherever some may be missing."""
+        """Yield the rows of SQLite's schema table, which lists all tables and indexes.
+
+        Yield None at each place where damage may have lost rows.
+        """
         return self._walk(1, set(), 0)
 
     def rows(self, name: str) -> Iterator[Row | None]:
-        """Yield the rows of a table or an index in their order, and None wherever some may be missing."""
+        """Yield the rows of a table or an index in order. Yield None at each place where damage may have lost rows."""
         return self._walk(self.roots.get(name, 0), set(), 0)
 
     def all_rows(self, name: str, shape: tuple[type | tuple[type, ...], ...]) -> Iterator[Row | None]:

@@ -37,9 +37,10 @@ class SalvagedLog:
         store_id: The id of the store, or None if it is unknown.
         entries: The intact entries, by index.
         last: The last index that is known to have been written.
-        committed: The last index that is known to be committed. In the log of a lone voter, that is `last`.
+        committed: The last index that is known to be committed. If the cluster has only one voter, that is `last`.
         snapshot_index: The last index that the snapshot covers; 0 without a readable snapshot.
-        needed: For each large state machine, the index of its last entry in that snapshot.
+        needed: For each state machine that keeps its state in a separate file (a `LargeStateMachine`), the index of its
+            last log entry that the snapshot covers.
         problem: Why writes after `last` may be missing; empty if none are.
     """
 

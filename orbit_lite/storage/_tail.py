@@ -32,10 +32,13 @@ _FLAGS: Final = os.O_RDWR | os.O_CREAT | BINARY
 
 
 def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:
-    """Read the writes in the tail file that follow the database's `state`. Raises OSError.
+    """Read the writes that are in the tail file, but not in the database yet. Raises OSError.
+
+    Args:
+        state: The store's encoded state as the database has it. Only writes that continue from this state are read.
 
     Returns:
-        The state after the last of these writes, and the rows of their entries.
+        The encoded state after the last of these writes, and the log entries that they have added.
     """
     content, rows, at = path.read_bytes() if path.exists() else b"", list[EntryRow](), 0
     while at + _HEAD.size <= len(content):
@@ -50,9 +53,9 @@ def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:
 
 
 def unchecked_writes(path: Path) -> Iterator[tuple[bytes, list[EntryRow]]]:
-    """Yield (state, entries) for each block of the tail that looks like a write, even a stale or damaged one.
+    """Search the whole tail file for writes, and yield the encoded state and the log entries of each write found.
 
-    Raises OSError.
+    No checksum is verified, so the results may include outdated or damaged writes. Raises OSError.
     """
     content = path.read_bytes() if path.exists() else b""
     for at in range(0, len(content) - _HEAD.size, _BLOCK):

@@ -112,7 +112,10 @@ def _empty_log(transaction: Transaction, index: int) -> None:
 
 
 def checksum_at(connection: sqlite3.Connection, state: State, index: int) -> bytes:
-    """Return the chained checksum of the log up to the entry `index`, which may be the last dropped entry."""
+    """Return the checksum of the log entry `index`. Checksums are chained, so it covers all earlier entries, too.
+
+    `index` may also be the index just before the first stored entry, since `state` keeps that entry's checksum.
+    """
     if index == state.last:
         return state.last_checksum
     if index == state.base:

@@ -27,8 +27,8 @@ _BEFORE_ALL = -(1 << 63)
 def load(folder: Path, connection: sqlite3.Connection, state: State) -> Stored:
     """Check the content of a Raft store against its checksums, and return it. Raises StoreCorrupt, StoreFailed.
 
-    The store may keep old log entries that its snapshot covers, only because other members still lack them. Those
-    entries are neither checked nor returned.
+    The store may still hold old log entries for sending to members that lag behind. This node does not need them,
+    because its snapshot covers them. Those entries are neither checked nor returned.
     """
     with reading(folder):
         entries = tuple(_entries(connection, state))

@@ -304,9 +304,10 @@ class Database:
         self._wipe_tail()
 
     def _add_tail(self) -> None:
-        """Add the tail file, in which appends are faster than in SQLite. Release 0.2.0 then refuses the store.
+        """Give the store a tail file, which takes new log entries faster than SQLite does.
 
-        Raises as `transaction` does.
+        This raises the store's format version, so release 0.2.0 can no longer open the store. The errors are those of
+        `transaction`.
         """
         with self.transaction() as transaction:
             transaction.connection.execute(f"PRAGMA user_version={VERSION}").fetchall()
@@ -330,7 +331,11 @@ class Database:
                 self._fail(error)
 
     def _append(self, rows: Sequence[EntryRow], hard_state: HardState) -> None:
-        """Append entries durably: to the tail file if they fit, or else by a `transaction`, whose rules apply."""
+        """Append log entries durably, and save `hard_state` with them.
+
+        The write goes to the tail file (a small file for recent writes) if it fits there, and to SQLite otherwise. In
+        both cases it fails as `transaction` does, and the caller should call `settle` afterwards.
+        """
         with self.lock:
             self.check()
             if not self._is_settled:
@@ -423,9 +428,10 @@ class Database:
             self._wal_bytes += transaction.data_bytes + _WRITE_BYTES
 
     def settle(self) -> None:
-        """Finish the last write: sync its high-water mark, and make a checkpoint if one is due.
+        """Do the work that may wait until after a write is acknowledged. Raises StoreFailed as a write does.
 
-        No caller waits for this part of a write. Raises StoreFailed as a write does.
+        Sync the high-water mark, a separate file with the number of the store's last write. Then make an SQLite
+        checkpoint if the -wal file has grown large.
         """
         with self.lock:
             self.check()
@@ -441,7 +447,11 @@ class Database:
 
     @contextmanager
     def preparation(self) -> Iterator[sqlite3.Connection]:
-        """Write rows that take effect only once a later `transaction` refers to them. Raises as `transaction` does."""
+        """Yield the connection for writing rows in advance, such as the pieces of a snapshot, and commit them on exit.
+
+        The store's `state` stays the same. So the rows are ignored until a later `transaction` saves a state that
+        refers to them. The errors are those of `transaction`.
+        """
         with self.lock:
             self.settle()
             try:
@@ -466,7 +476,7 @@ class Database:
                 self._fail(error)
 
     def _checkpoint(self, mode: str) -> None:
-        """Move the -wal file's content into the database durably; the next write restarts the file."""
+        """Move the content of SQLite's -wal file into the database durably. The next write reuses the -wal file."""
         [(is_busy, _, _)] = self.connection.execute(f"PRAGMA wal_checkpoint({mode})").fetchall()
         if is_busy:  # cannot happen while this connection has the exclusive lock
             raise sqlite3.OperationalError("the write-ahead log could not be moved into the database")

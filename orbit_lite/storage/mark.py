@@ -39,10 +39,13 @@ _BLOCK: Final = 4096  # no disk writes less at once, so a torn write never damag
 
 
 class Mark:
-    """The open file of the high-water mark, which has the number of a store's last write. Every method raises OSError.
+    """The high-water mark: a small file that records the number of a Raft store's last write.
+
+    The object keeps the file open. Every method may raise OSError.
 
     Attributes:
-        records: The file's two records, each as (number, store id, checksum of the state), or None if it is damaged.
+        records: The file's two records. Each is a tuple of the write's number, the store's id and the checksum of the
+            store's state, or None if the record is damaged.
     """
 
     def __init__(self, path: Path, *, is_writable: bool = True) -> None:
@@ -52,9 +55,9 @@ class Mark:
 
     @classmethod
     def create(cls, path: Path, store_id: bytes) -> None:
-        """Create the file with number 0, for a store that is being created.
+        """Create the high-water mark file of a new store, with the write number 0.
 
-        Both blocks are allocated now, so later writes never change the file's size.
+        The space for both of the file's records is allocated now, so later writes never change the file's size.
         """
         draft = path.with_name(path.name + ".new")
         draft.write_bytes(_dump(0, store_id, bytes(8)).ljust(2 * _BLOCK, b"\0"))

@@ -127,8 +127,8 @@ class SqliteLogStore:
     def _begin_incarnation(self) -> None:
         """Durably add one to the count of how often the store was opened. Each opening is called an incarnation.
 
-        Peers remember the count, so that they can recognize an older copy of the store. When such a copy is opened, its
-        count is at most the count that this opening has already used.
+        Peers remember the count, so that they notice if the node is later started from an outdated copy of the store.
+        Such a copy lacks this increase, so opening it gives a count no higher than the one that the peers remember.
         """
         if (before := self._database.state.lives) is None:
             return
@@ -146,11 +146,10 @@ class SqliteLogStore:
         return self._database.state.lives is None
 
     def _leave_first_release(self) -> None:
-        """Upgrade the store's format, so that the first release (f0ac31c) refuses it.
+        """Upgrade the store to format 2, which orbit-lite's first release (commit f0ac31c) cannot open.
 
-        The new format counts how often the store is opened, and peers learn that count as part of the store's name. The
-        count begins only with the next opening, because the peers already know the open store by a name without a
-        count.
+        Format 2 counts how often the store is opened. The count is part of the name by which peers recognize the store.
+        Counting begins only with the next opening, because the name must not change while the store is open.
         """
         with self._database.transaction() as transaction:
             transaction.connection.execute("PRAGMA user_version=2").fetchall()
@@ -284,9 +283,9 @@ class SqliteLogStore:
         return self._database.state.base + 1
 
     def _write_snapshot_keeping(self, meta: SnapshotMeta, *, first_index: int) -> None:
-        """Like `write_snapshot`, but leave the entries before `first_index` on disk, because other members lack them.
+        """Save a new snapshot as `write_snapshot` does, but do not delete the log entries before `first_index`.
 
-        This method and the next three implement `KeepingStore`.
+        Those entries stay on disk for sending to members that lag behind. This method is part of `KeepingStore`.
         """
         self._put_draft(meta, first_index, _kept.keep_before)
 
@@ -349,8 +348,8 @@ def create_store(
 
     Args:
         data: The bytes of the snapshot in `stored`.
-        prepare: Writes other files, before the store exists.
-        store_id: The store's id, if those files must know it. By default a new id is drawn.
+        prepare: Called before the store comes into existence, to write other files that must exist with it.
+        store_id: The store's id; by default a random one. Pass it if `prepare` needs to write the id to its files.
 
     Raises:
         ConfigurationError: The folder already has a store.

@@ -68,7 +68,7 @@ class RecoveryReport:
     is_done: bool
 
     def risks(self) -> Iterator[str]:
-        """Yield one sentence for the operator about each thing that the recovery may lose or requires."""
+        """Yield warnings for the operator, one sentence each: what the recovery may lose, and what to do afterwards."""
         yield (
             f"entries after {self.last_index} (term {self.last_term}) that other nodes acknowledged are lost; nobody "
             "knows whether there were any"
@@ -116,10 +116,11 @@ def recover_store(
 ) -> RecoveryReport:
     """Turn a Raft store into the beginning of a new cluster with one voter; see `recover_unsafe`.
 
+    The new cluster needs a new id, to keep out the old cluster's nodes. This function checks that only if `commands` is
+    None. A caller that passes a sequence, even an empty one, must have checked the id itself.
+
     Args:
-        commands: Commands to append to the log as the new cluster's first entries. With None, this function refuses a
-            `configuration` that has the old cluster's id. With a sequence, even an empty one, it skips that check, and
-            the caller must have checked the id.
+        commands: Commands to append to the log as the new cluster's first entries, or None.
     """
     if len(configuration.voters) != 1:
         raise ConfigurationError(f"configuration of {configuration.cluster_id!r}: it must have one voter, this node")
@@ -202,12 +203,14 @@ class TermReport:
 
 
 def lower_term(directory: str | os.PathLike[str]) -> TermReport:
-    """Lower a store's term if it is too high for any election to have reached. All nodes must be stopped.
+    """Repair a Raft store whose current term is implausibly high, by lowering the term. All nodes must be stopped.
 
-    After an error the store is unchanged.
+    A term is implausible if it is further above the term of the log's last entry than elections could explain. After an
+    error the store is unchanged.
 
     Raises:
-        ConfigurationError: The term is plausible. Or the log has entries of such high terms, so some node led in them.
+        ConfigurationError: The term is plausible, and needs no repair. Also raised if log entries have implausible
+            terms, because a node may then have led the cluster in such a term.
         StoreLocked: A node has the store open.
         StoreCorrupt: The store is damaged.
         StoreFailed: The system cannot read or write the store.

@@ -71,18 +71,19 @@ class Held:
 
 
 class State(NamedTuple):
-    """Everything about a Raft store except its entries and the bytes of its snapshots.
+    """Everything that a Raft store saves, except its log entries and the bytes of its snapshots.
 
     Each write makes a changed copy of the state. It is a NamedTuple because tuples are quick to copy.
 
     Attributes:
         number: The number of the write that stored this state.
-        base: The index before the first entry.
-        base_checksum: The checksum at `base`. Each entry's checksum builds on the previous one, beginning with this.
+        base: The index before the first stored entry.
+        base_checksum: The checksum of the entry `base`. Each entry's checksum is computed from the previous entry's, so
+            this value is needed to verify the first stored entry.
         last: The index of the last entry, or `base` if there is none.
         next_number: The number under which the next snapshot's bytes will be stored.
-        lives: How often the store was opened for writing (its incarnations). None as long as the store has the format
-            of the first release, f0ac31c, which does not count them.
+        lives: How often the store was opened for writing. None if the store still has the format of orbit-lite's first
+            release (commit f0ac31c), which has no such count.
     """
 
     number: int
@@ -152,9 +153,9 @@ def _dump_entries(entries: Iterable[LogEntry]) -> bytes:
 
 
 def _load_entries(source: IO[bytes]) -> Iterator[LogEntry]:
-    """Decode the entries that `_dump_entries` has written. The caller must stop after the last entry.
+    """Read the log entries of a backup file, as `_dump_entries` has written them. Raises as `load_command` does.
 
-    Raises as `load_command` does.
+    This generator does not detect where the entries end. The caller must know their number, and take no more.
     """
     while True:
         index, term, timestamp_ms, size = _BACKUP_ENTRY.unpack(source.read(_BACKUP_ENTRY.size))
@@ -172,7 +173,11 @@ class StateText:
         self._vote = self._rest = b""
 
     def dump(self, state: State) -> bytes:
-        """Encode a state. Every release must give the same bytes, because the high-water mark has their checksum."""
+        """Encode a store's state as JSON.
+
+        Every release must produce the same bytes for the same state. A checksum of these bytes is saved in a separate
+        file, the high-water mark, and other releases must be able to verify it.
+        """
         number, store_id, hard_state, base, base_checksum, last, last_checksum, *rest = state
         if (rare := (hard_state.vote, *rest)) != self._rare:
             self._vote, self._rest = _dump_rare(state)
@@ -197,9 +202,10 @@ def dump_state(state: State) -> bytes:
 
 
 def _dump_rare(state: State) -> tuple[bytes, bytes]:
-    """Encode the rarely changing fields of a Raft store's state.
+    """Encode the rarely changing fields of a Raft store's state, as two fragments of the state's JSON.
 
-    Return two pieces of JSON: the vote, and the other such fields up to the closing brace.
+    The first fragment is the value of the vote. The second has the remaining fields, such as the snapshot and the
+    peers. It forms the end of the JSON object, and includes the closing brace.
     """
     vote = state.hard_state.vote
     rest = {

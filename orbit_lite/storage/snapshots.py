@@ -50,7 +50,11 @@ def pieces(connection: sqlite3.Connection, held: Held) -> Iterator[bytes]:
 
 
 def is_whole(connection: sqlite3.Connection, held: Held, last: bytes = b"") -> bool:
-    """Return whether the stored bytes, followed by `last`, are the snapshot that its metadata describes."""
+    """Return whether the stored bytes of the snapshot `held` have the size and checksum that its metadata states.
+
+    Args:
+        last: Final bytes of the snapshot that are not stored yet. They count as if they were.
+    """
     digest = hashlib.blake2b(digest_size=32)
     for piece in pieces(connection, held):
         digest.update(piece)

@@ -23,7 +23,7 @@ _SECRET_NAME: Final = re.compile(
 
 
 def redact_urls(text: str) -> str:
-    """Return the text with the passwords and tokens in its URLs redacted, and the values of secret query parameters."""
+    """Return the text with the secrets in its URLs redacted: passwords, tokens, and secret query parameters."""
     for pattern in (_PASSWORD, _CUT_PASSWORD, _TOKEN):
         text = pattern.sub(rf"\1{REDACTED}", text)
     return _PARAMETER.sub(lambda found: f"{found[1]}={REDACTED}" if _SECRET_NAME.search(found[1]) else found[0], text)

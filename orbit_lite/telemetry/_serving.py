@@ -37,10 +37,10 @@ class NodeLogging:
         logging.lastResort = handler  # for what the application logs while it loads
 
     def settle(self) -> None:
-        """Finish the setup after the application has loaded.
+        """Finish setting up logging. Call this once the user's application has loaded.
 
-        The node's handler then writes the application's log records too, unless the application has given the root
-        logger a handler.
+        If the application has added no handler to the root logger, the node's handler is added there. It then writes
+        the application's log records, too.
         """
         root = logging.getLogger()
         library = logging.getLogger(LIBRARY_LOGGER)
@@ -58,10 +58,11 @@ class NodeLogging:
             library.addHandler(_Relay())
 
     def _watch_filters(self) -> None:
-        """Record which log records pass the filters of the application's console handlers, to avoid writing them twice.
+        """Start tracking which log records the application's console handlers write, so that none is written twice.
 
-        An example is Django's filter for `DEBUG`. A filter must not run twice, so this adds a last filter that only
-        observes.
+        A handler may have filters that drop records, such as Django's filter for `DEBUG`. Calling those filters to find
+        out would run them twice. So this method appends one more filter to such a handler. That filter drops nothing,
+        and notes each record that has passed the others.
         """
         for logger in (logging.root, *logging.root.manager.loggerDict.values()):
             for handler in getattr(logger, "handlers", ()):

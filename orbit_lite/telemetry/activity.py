@@ -124,7 +124,7 @@ class Activity:
         return [second for second in self._seconds if second.at > after]
 
     def methods(self, limit: int) -> Sequence[ActiveMethod]:
-        """Return what the busiest methods did in the last minute."""
+        """Return the last minute's call statistics for the `limit` most called actor methods, the busiest first."""
         return sorted(self._since(self._snapshots[0]), key=lambda method: -method.calls)[:limit]
 
 

@@ -44,11 +44,11 @@ class Source(Protocol):
 
 
 class _Reader:
-    """Reads the metrics of a node or pool from any thread. Create it in the event loop that runs the source.
+    """Reads the metrics of a node or connection pool from any thread. Create it in that source's event loop.
 
     Args:
-        convert: returns a metric in the other library's format. It runs in the event loop, because histograms change
-            there.
+        convert: turns a metric's name and samples into an object of prometheus-client or OpenTelemetry. It is called in
+            the source's event loop, so that no histogram changes while it is being read.
     """
 
     def __init__(self, source: Source, convert: Callable[[str, list[Sample]], Any]) -> None:
@@ -103,11 +103,12 @@ class PrometheusCollector:
 
 
 class OpenTelemetryProducer(MetricProducer):  # type: ignore[misc, unused-ignore]  # unknown where the SDK is missing
-    """Adds a node's metrics to those that a reader of OpenTelemetry's SDK exports.
+    """Exports a node's metrics through OpenTelemetry. Pass it to a metric reader of OpenTelemetry's SDK.
 
-    PeriodicExportingMetricReader(OTLPMetricExporter(), metric_producers=[OpenTelemetryProducer(node)])
+        PeriodicExportingMetricReader(OTLPMetricExporter(), metric_producers=[OpenTelemetryProducer(node)])
 
-    This adds no cost to a call. An opentelemetry-api instrument would add 20 µs, as much as half the call.
+    The metrics are read only when they are exported, so actor calls get no slower. Recording each call with an
+    instrument of opentelemetry-api would add 20 µs, which is about half the time of a call.
     """
 
     def __init__(self, source: Source) -> None:

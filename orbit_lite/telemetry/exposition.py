@@ -24,7 +24,7 @@ _UNITS = ("seconds", "bytes")
 
 
 class Exposition(NamedTuple):
-    """An answer to a GET of `/metrics`."""
+    """The content type and the body of the HTTP response to a GET of `/metrics`."""
 
     content_type: str
     text: str

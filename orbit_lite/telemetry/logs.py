@@ -105,8 +105,10 @@ _PEM = re.compile(r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIV
 
 
 def redact(text: str) -> str:
-    """Return the text without private keys and without the values of authorization, cookie, …-bin, …-token, …-key and
-    passwords, also in URLs.
+    """Return the text with its secrets redacted, including those in URLs.
+
+    Secrets are private keys in PEM format, and the values of fields with certain names. Those names are `authorization`
+    and `cookie`, and names with endings such as `-bin`, `-key`, `token` or `password`.
 
     This is the last line of defence: messages should contain no secrets at all.
     """
@@ -170,7 +172,10 @@ _LIBRARY = str(PurePath(__file__).parents[1]) + os.sep
 
 
 def _begin(trace: TracebackType | None) -> TracebackType | None:
-    """Return a traceback without the library's frames that only lead to the user's code."""
+    """Skip the library's frames at the start of a traceback, and return the rest.
+
+    If all frames belong to the library, return the whole traceback.
+    """
     first = trace
     while first is not None and first.tb_frame.f_code.co_filename.startswith(_LIBRARY):
         first = first.tb_next
@@ -235,7 +240,7 @@ class JsonFormatter(logging.Formatter):
 
 
 class _PlainFormatter(logging.Formatter):
-    """The message, with the traceback below it, as Python itself shows errors."""
+    """Formats a log record as its level, logger and message, with any traceback on the lines below."""
 
     def format(self, record: logging.LogRecord) -> str:
         """Return one or more lines, without a line break at the end."""
@@ -257,10 +262,10 @@ def _traceback(record: logging.LogRecord, error: BaseException) -> str:
 
 @dataclass(slots=True)
 class _Run:
-    """Counts the log records of one kind within one window of time.
+    """Counts the repeats of one kind of log record within one window of time.
 
     Attributes:
-        first: the first record, without its error, whose traceback would keep many objects alive.
+        first: the window's first record. Its exception is removed, because the traceback would keep many objects alive.
     """
 
     first: logging.LogRecord
@@ -376,14 +381,19 @@ class _Handler(logging.StreamHandler[TextIO]):
 
 
 class Listener(logging.Handler):
-    """A base for logging handlers that only observe records. `LastResort` ignores them, and still writes to stderr."""
+    """A base class for logging handlers that observe records, but show them to nobody.
+
+    `LastResort` writes a record to stderr only if no other handler gets it. A `Listener` does not count as such a
+    handler.
+    """
 
 
 class LastResort(_Handler):
-    """Writes warnings and errors to stderr while the program has no handler for them; each kind once per window.
+    """A logging handler that writes warnings and errors to stderr if the program has no handler for them.
 
-    Python's own `logging.lastResort` does the same, but writes every repetition. Both are silent when there is any
-    handler, even a NullHandler, and when `logging.lastResort` is None.
+    Python's `logging.lastResort` does the same, but writes every repeat of a message. This handler writes each kind of
+    message only once within a window of time. Like Python's, it writes nothing if any other handler gets the record,
+    even a NullHandler, or if `logging.lastResort` is None.
     """
 
     def __init__(self) -> None:
@@ -395,7 +405,7 @@ class LastResort(_Handler):
         return logging.lastResort is not None and not self._has_company(record.name) and super().handle(record)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Write to the current `sys.stderr`: programs and tests replace it."""
+        """Write the record to `sys.stderr`. The stream is looked up each time, since programs and tests replace it."""
         if sys.stderr is not None:  # None under pythonw
             self.stream = sys.stderr
             super().emit(record)

@@ -78,8 +78,8 @@ HistogramData = tuple[int, float, float, Mapping[int, int]]
 class Histogram:
     """Counts non-negative numbers, such as durations in seconds, in buckets. Use it from one thread only.
 
-    `record` only appends a number to a buffer. The buffered numbers are sorted into the buckets 500 at a time, which is
-    four times as fast as sorting in each number by itself.
+    `record` only appends a number to a buffer. Once the buffer holds 500 numbers, they are all added to their buckets
+    together. That is four times as fast as finding the bucket of each number separately.
     """
 
     __slots__ = ("_buckets", "_counts", "_largest", "_total", "new")
@@ -100,7 +100,7 @@ class Histogram:
             self.sort_in()
 
     def sort_in(self) -> None:
-        """Sort the new numbers into the buckets."""
+        """Add the numbers that `record` has buffered to their buckets, and empty the buffer."""
         new, counts, bounds = self.new, self._counts, self._buckets.bounds
         new.sort()
         begin = 0
@@ -253,7 +253,7 @@ class MethodStats:
             self.sort_in()
 
     def sort_in(self) -> None:
-        """Sort the new durations and sizes into their buckets."""
+        """Add the buffered durations and message sizes to the buckets of their histograms."""
         self.latency.sort_in()
         self.requests.sort_in()
         self.replies.sort_in()
@@ -301,7 +301,7 @@ class CallStats:
 
     @property
     def methods(self) -> Mapping[str, MethodStats]:
-        """A live view of the methods that were called."""
+        """The statistics of each method that was called, by name. The mapping is a read-only view, not a copy."""
         return MappingProxyType(self._methods)
 
     def samples(

@@ -85,9 +85,10 @@ class Recorder(Listener):
 
 
 def merge(recordings: Mapping[str, Iterable[Event]]) -> Iterator[tuple[str, Event]]:
-    """Yield the events of several nodes by term and index, each with the name of its node.
+    """Merge the recorded events of several nodes into one timeline, and yield each event with its node's name.
 
-    Each node's own events keep their order. Clocks decide only between events of the same term and index.
+    Events are ordered by the Raft term and the commit index that their node had at the time. Timestamps only break
+    ties. The events of one node always keep their order.
     """
     named = (zip(repeat(name), events) for name, events in recordings.items())
     yield from heapq.merge(*named, key=_key)

@@ -54,8 +54,9 @@ class Tracing:
     """Decides which calls are traced.
 
     Args:
-        ratio: the fraction of untraced calls that start a trace, from 0 to 1. The sampler of OpenTelemetry's SDK
-            decides again, so leave it at its default, which keeps every trace that we start.
+        ratio: the probability, from 0 to 1, that a call which is not part of a trace starts a new trace.
+            OpenTelemetry's SDK has a sampler too, which could drop some of these traces. Leave that sampler at its
+            default, which keeps them all.
     """
 
     __slots__ = ("_draw", "_get_current", "api", "ratio")
@@ -67,7 +68,10 @@ class Tracing:
         self._draw = importlib.import_module("random").random  # programs without traces need not load it
 
     def wants(self) -> bool:
-        """Return whether the call that begins now needs a span: it is part of a trace, or begins one."""
+        """Return whether to create a span for a call that begins now.
+
+        A call within a trace always gets a span. Any other call starts a new trace with the probability `ratio`.
+        """
         return bool(self._get_current()) or self._draw() < self.ratio
 
     def begins(self) -> bool:
@@ -77,10 +81,12 @@ class Tracing:
 
 @contextlib.contextmanager
 def span(name: str, attributes: Mapping[str, Any] | None = None, **options: Any) -> Iterator[Any]:
-    """Run the block in a new span, which an exception marks as failed. Call `start` first.
+    """Run the block in a new OpenTelemetry span, and yield the span. If the block raises, mark the span as failed.
+
+    This module's function `start` must have been called before, to load OpenTelemetry.
 
     Args:
-        options: passed to `Tracer.start_span`.
+        options: passed to `Tracer.start_span`. If they set a `kind`, as for a gRPC call, no failure is marked here.
     """
     made = _api.tracer.start_span(name, attributes=attributes, **options)
     token = _api.context.attach(_api.trace.set_span_in_context(made, options.get("context")))
@@ -120,7 +126,7 @@ def step(name: str) -> AbstractContextManager[Any]:
 
 @contextlib.contextmanager
 def untraced() -> Iterator[None]:
-    """Run the block outside of any trace: the work that it starts outlives the current call."""
+    """Run the block outside of any trace. Use this to start work that outlives the call which is being traced."""
     if moment() is None:
         yield
         return

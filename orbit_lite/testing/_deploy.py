@@ -14,11 +14,13 @@ from orbit_lite._runtime.program import next_program
 def deployed(
     before: ActorRegistry, actors: Iterable[type], *, without: Container[str] = (), has_new_setup: bool = False
 ) -> ActorRegistry:
-    """Return a copy of the registry `before` as it is after a deploy of `actors`. Raises ConfigurationError.
+    """Simulate a deploy: return a copy of the registry `before` that has the classes in `actors`.
 
-    Each class in `actors` replaces the old class of the same actor type, and gets those of the old class's constructor
-    arguments that it accepts. If `actors` is not empty, the registry also gets a new program digest, so that unfinished
-    workflow runs notice that the code has changed.
+    Each new class replaces the old class of the same actor type. It gets the old class's constructor arguments, as far
+    as it accepts them. Raises ConfigurationError if a class cannot be registered.
+
+    If `actors` is not empty, the copy also gets a new program digest, the hash that identifies the workflows' code.
+    Unfinished workflow runs thus notice that the code has changed.
 
     Args:
         without: the names of old actor types to leave out.

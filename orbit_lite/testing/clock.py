@@ -85,7 +85,7 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         return super().call_at(on_tick(when), callback, *args, context=context)
 
     def wait(self) -> None:
-        """Let time pass until the next timer. Nothing runs meanwhile."""
+        """Advance the virtual clock to the next timer, without running it. Raises Deadlock if none will ever be due."""
         if (timer := next_timer(self)) is None:
             raise Deadlock("nothing can happen any more; look at asyncio.all_tasks()")
         if math.isinf(timer):
@@ -99,7 +99,10 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         self._now += seconds
 
     def run_in_executor(self, executor: Executor | None, func: Callable[[*_Ts], _T], *args: *_Ts) -> asyncio.Future[_T]:
-        """Run the job in this thread once its time has come. Return a future for its result."""
+        """Schedule `func(*args)` to run in the loop's own thread, not in `executor`. Return a future for its result.
+
+        The jobs of one executor run one after another, and each takes `work_time` virtual seconds.
+        """
         done: asyncio.Future[_T] = self.create_future()
         at = self._free_at[executor] = max(self.time(), self._free_at.get(executor, 0.0)) + self.work_time
         self.call_at(at, self._work, done, partial(func, *args))
@@ -154,7 +157,10 @@ def run(scenario: Coroutine[Any, Any, _T], *, work_time: float = 0.0) -> _T:
 
 @runtime_checkable
 class Stage(Protocol):
-    """A MemoryNode or MemoryCluster that a `@virtual_time` test gets as an argument. Its `play` runs the whole test."""
+    """The interface of a MemoryNode or MemoryCluster that `@virtual_time` uses.
+
+    If a test gets such an object as an argument, the decorator runs the test by passing it to the object's `play`.
+    """
 
     def play(self, work: Coroutine[Any, Any, _T]) -> _T:
         """Run the coroutine to its end in virtual time."""

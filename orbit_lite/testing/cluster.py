@@ -102,9 +102,9 @@ class MemoryCluster(ActorAccess):
         return self._client
 
     def play(self, work: Coroutine[Any, Any, _Result]) -> _Result:
-        """Run a coroutine beside the nodes in virtual time, and return its result. Only once per cluster.
+        """Run the coroutine `work` and the cluster's nodes in virtual time, and return the coroutine's result.
 
-        The nodes start at the first call.
+        The nodes start when `work` first calls an actor. `play` can be called only once for each cluster.
         """
         if self._has_played:
             raise ConfigurationError("`play` can be called only once on a MemoryCluster: create a new cluster")

@@ -162,7 +162,7 @@ class LocalEtcd:
                 return b""
 
     def _port(self, purpose: str, member: int) -> int:
-        """Return a port that stays reserved while its member is down."""
+        """Return the port that an etcd member uses for `purpose`. The port stays reserved while the member is down."""
         if (purpose, member) not in self._held:
             self._held[purpose, member] = reserve()
         return self._held[purpose, member].port

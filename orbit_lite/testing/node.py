@@ -95,13 +95,14 @@ class _Caller:
 
 
 class MemoryNode(ActorAccess):
-    """Hosts actors with the parts of an `OrbitNode`, but without its ports. Use it as `async with`.
+    """An in-memory node for tests. It hosts actors as an `OrbitNode` does, but opens no ports. Use `async with`.
 
-    The node's clock starts at the current time, and follows the event loop's clock. While the node is open, jobs are
-    launched on it.
+    The node's clock starts at the current time, and follows the event loop's clock. Any job that the test launches
+    while the node is open runs on this node.
 
     Args:
-        actors: classes and groups of jobs to host, and setup functions, which run at each start.
+        actors: the actor classes and groups of jobs to host. It may also include setup functions, which run each time
+            the node starts.
     """
 
     def __init__(self, *, actors: Iterable[type | ActorGroup | SetupFunction] = ()) -> None:
@@ -156,7 +157,10 @@ class MemoryNode(ActorAccess):
             self._setup_functions.append(function)
 
     def _register_for_setup(self, cls: type, arguments: Mapping[str, Any]) -> None:
-        """Host a class that a setup function registers, or the class that a deploy has put in its place."""
+        """Register an actor class on behalf of a setup function.
+
+        If `restart` has deployed another class for the same actor type, register that class instead.
+        """
         name = _type_name(cls)
         if name in self._deployed:
             cls = self._deployed[name]
@@ -183,7 +187,7 @@ class MemoryNode(ActorAccess):
         return int((self._began + self._clock()) * 1000)
 
     def blocking(self) -> BlockingClient:
-        """Return a BlockingClient for this node, to give to synchronous code in place of its own."""
+        """Return a BlockingClient that calls this node. Pass it to synchronous code in place of a real client."""
         if self._blocking is None:
             self._blocking = blocking_client(self, partial(OnLoop, self._running_loop))
         return self._blocking
@@ -196,9 +200,9 @@ class MemoryNode(ActorAccess):
 
     @contextmanager
     def _on_demand(self) -> Iterator[None]:
-        """Within the block, let the first call of an actor start the node in the caller's event loop.
+        """Within the block, start the node as soon as an actor is called, in the event loop of that call.
 
-        If `play` has started the node by then, the call starts nothing. The node is stopped on exit.
+        This does not happen if `play` has already started the node. The node is stopped when the block ends.
         """
         self._may_start = True
         self._take_launches()

@@ -19,7 +19,11 @@ __all__ = ["free_port", "orbit_cluster", "orbit_node"]
 
 @pytest.fixture
 def orbit_node() -> Iterator[MemoryNode]:
-    """A node in memory: `register` actors or a setup function, then call. It runs in real or `@virtual_time`."""
+    """A pytest fixture that provides a `MemoryNode`.
+
+    Call its `register` with actor classes or a setup function, and then call the actors. The node runs in real time, or
+    in virtual time if the test has `@virtual_time`.
+    """
     from orbit_lite.testing import MemoryNode  # noqa: PLC0415
 
     with (node := MemoryNode())._on_demand():

@@ -90,7 +90,10 @@ _phrases = st.text(max_size=40)
 
 
 def node_ids() -> SearchStrategy[model.NodeId]:
-    """Draw everyday ids, and odd ones that test the text form: colons and parentheses, empty namespaces, any script."""
+    """Draw node ids: ordinary ones such as `node-7`, and odd ones that test the conversion to and from text.
+
+    The odd ids have colons, parentheses, empty namespaces, or any Unicode characters.
+    """
     everyday = st.builds(model.NodeId, st.from_regex(r"node-[0-9]{1,3}", fullmatch=True))
     # Two strategies: in one alphabet with all of Unicode, the punctuation would hardly ever be drawn.
     odd = st.text("():a", min_size=1, max_size=4) | _words
@@ -189,8 +192,9 @@ def json_texts() -> SearchStrategy[str]:
 
 
 def invocation_requests() -> SearchStrategy[model.InvocationRequest]:
-    """Draw requests with a JSON array of arguments, raw or wrapped as Orbit-RS does it.
+    """Draw requests for actor calls, whose arguments are a JSON array.
 
+    The arguments are plain values, or objects with the keys `value` and `type_name`, as Orbit-RS sends them. The fields
     `transaction`, `call_id` and `attempt` keep their defaults, because Orbit-RS's message has no place for them.
     """
     raw = st.lists(json_values(max_leaves=4), max_size=3)
@@ -236,7 +240,7 @@ def messages(*, content: SearchStrategy[model.Content] | None = None) -> SearchS
 
 
 def transaction_ids() -> SearchStrategy[model.TransactionId]:
-    """Draw UUIDs and other text, created in whole milliseconds."""
+    """Draw transaction ids. The id's text is a UUID or any other text, and its creation time has whole milliseconds."""
     created = timestamps().map(lambda moment: moment.replace(microsecond=moment.microsecond // 1000 * 1000))
     return st.builds(model.TransactionId, st.uuids(version=4).map(str) | _words, node_ids(), created)
 
@@ -250,7 +254,7 @@ def transaction_operations(
 
 
 def transaction_votes() -> SearchStrategy[model.TransactionVote]:
-    """Draw every vote; a YES never has a reason."""
+    """Draw votes of two-phase commit: YES, NO or UNCERTAIN. Only a NO or an UNCERTAIN may have a reason."""
     reasoned = st.sampled_from([model.VoteType.NO, model.VoteType.UNCERTAIN])
     return st.just(model.TransactionVote(model.VoteType.YES)) | st.builds(
         model.TransactionVote, reasoned, st.none() | _phrases
@@ -336,7 +340,7 @@ def members() -> SearchStrategy[raft.Member]:
 
 
 def configurations() -> SearchStrategy[raft.Configuration]:
-    """Draw clusters of up to four nodes. They may lack voters, as a node sees them before it joins."""
+    """Draw Raft memberships of up to four nodes. Some have no voter, like that of a node which has not joined yet."""
     nodes = st.lists(members(), max_size=4, unique_by=lambda member: member.node_id).map(tuple)
     return st.builds(raft.Configuration, _phrases, nodes, _phrases)
 

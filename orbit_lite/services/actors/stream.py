@@ -85,7 +85,7 @@ CLOSE_GRACE = 0.5
 
 
 class _Ended(ConnectionLost):
-    """The peer has ended the stream with OK."""
+    """The error for a stream that the peer has closed normally, with the gRPC status OK."""
 
 
 class _Call:
@@ -166,14 +166,14 @@ class InvocationStream:
         return len(self._queue)
 
     async def invoke(self, request: InvocationRequest, *, attempts: int = 0, timeout: float | None = None) -> JsonText:
-        """Send one invocation, and return its result as JSON text.
+        """Send one actor call to the peer, and return its result as JSON text.
 
-        The `executed` of a raised error says whether the call may have run.
+        If this raises an OrbitError, the error's attribute `executed` says whether the call may have run.
 
         Args:
             attempts: how often the call was forwarded before.
-            timeout: seconds. The deadline of the calling handler applies, too. A call without a timeout is deprecated,
-                and returns the result's value instead of its text.
+            timeout: the seconds to wait. If a gRPC handler makes this call, the handler's deadline applies, too.
+                Omitting the timeout is deprecated. The result is then returned as a parsed value, not as JSON text.
 
         Raises:
             OverloadedError: too many calls wait to be sent.
@@ -204,7 +204,11 @@ class InvocationStream:
         raise SerializationError(problem, executed=Executed.MAYBE, peer=self.peer, method=call.method)
 
     async def _exchange(self, call: _Call, limit: float) -> Content | str:
-        """Queue a call, and return its answer: the JSON text of a usual result, or else the decoded message content."""
+        """Queue a call to be sent, and wait at most `limit` seconds for the peer's answer.
+
+        An ordinary result is returned as JSON text. Any other answer, such as an error, is returned as a decoded
+        `Content` object.
+        """
         self._queue[call] = None
         self._work.set()
         if self._runner is None:
@@ -381,7 +385,11 @@ class InvocationStream:
         self._queue.clear()
 
     def _lost(self, call: _Call, error: OrbitError) -> OrbitError:
-        """Return a new error for one call whose stream was lost. Calls cannot share an error: each raises its own."""
+        """Return the error that `call` should raise now that its stream has failed with `error`.
+
+        Each call gets a new exception object, because the error names the call's method and says whether the call may
+        have run.
+        """
         executed = Executed.MAYBE if call.is_sent and error.executed is not Executed.NO else Executed.NO
         made: OrbitError
         if error.executed is Executed.NO and not isinstance(error, NetworkError):
@@ -478,7 +486,11 @@ def _convert(data: bytes) -> tuple[int, Content | ConversionError]:
 
 
 async def _end(stream: Any) -> OrbitError:
-    """Close this side of a gRPC stream. Return the error to report for its end if the peer reports no error."""
+    """Close the sending side of a gRPC stream, and return an error that says why the stream has ended.
+
+    That is the error that closing has raised, or else a ConnectionLost. The caller reports it only if the peer sends no
+    error.
+    """
     try:
         await stream.end()
     except OrbitError as error:

@@ -42,8 +42,9 @@ class Joining:
     Attributes:
         contacts: addresses to ask, besides those of the members that this node's Raft store lists.
         settled: called in a thread once this node is a member.
-        on_founding: called when a contact has reported a new value for `founding`. That is the founding id, which
-            distinguishes the cluster from other clusters with the same name.
+        founding: the founding id that a contact has reported. This id distinguishes the cluster from other clusters
+            with the same name.
+        on_founding: called whenever `founding` has changed.
     """
 
     consensus: RaftConsensus
@@ -128,8 +129,9 @@ class Joining:
     async def _ask_all(self, claim: Claim, *, as_leader: bool) -> str:
         """Ask each contact in turn to let this node join, the leader first, until a contact confirms the request.
 
-        A contact may believe that this node is the leader. It then only checks this node's address, and expects this
-        node to record the address in the log. So such a confirmation counts only if `as_leader` is true.
+        A contact may believe that this node is the leader. That contact only checks this node's address, and leaves it
+        to this node to record the address in the log. Only a leader can do that. So the contact's confirmation counts
+        only if `as_leader` is true, which means that this node does lead.
 
         Returns:
             "" if the request is confirmed, or else the reasons why it is not.

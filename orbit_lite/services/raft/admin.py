@@ -33,9 +33,9 @@ class RaftMemberReport:
 
     Attributes:
         silence: seconds since the member's last answer.
-        why_no_vote: why a learner is not a voter, although the cluster needs another voter.
-        stall: seconds for which the member has answered heartbeats but accepted none of the entries that it lacks. It
-            is 0 until that has lasted so long that the leader counts the member as stalled.
+        why_no_vote: if the member is a learner and the cluster needs another voter, why the member is not promoted.
+        stall: for how many seconds the member has been stalled. A stalled member answers heartbeats, but accepts none
+            of the entries that it lacks. The leader reports only long stalls; during a short one, the value is 0.
     """
 
     node_id: NodeId
@@ -266,7 +266,8 @@ class RaftAdminClient:
         """Have the node write a snapshot and erase deleted data from its files.
 
         Returns:
-            The snapshot's index, its size in bytes, and why deleted data may still be in the files, or "".
+            The snapshot's log index, the snapshot's size in bytes, and a problem text. The text is "" if the data was
+            erased. Otherwise it says why deleted data may still be in the files.
         """
         answer = await self._stub.take_snapshot(lite.TakeSnapshotRequest(), timeout=timeout)
         problem = "its release erases nothing" if answer.not_erased is None else quote(answer.not_erased, 1000)

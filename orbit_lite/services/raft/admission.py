@@ -41,10 +41,11 @@ _REQUEST = CALL_BACK * 2 + _STEP * 2 + 1.0
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """What a node says about itself when it asks to join.
+    """What a node says about itself when it asks to join the cluster.
 
     Attributes:
-        store: identifies the node's Raft store, and the current start (incarnation) of that store; see `store_name`.
+        store: the id of the node's Raft store, with a suffix that changes each time the store is opened; see
+            `store_name`.
         founding: the id that distinguishes the node's cluster from others with the same name; see `founding_id`.
         was_member: whether the node has been a member of the cluster before.
         address: where other nodes can reach the node.
@@ -88,7 +89,7 @@ class _VerdictConverter(Converter[Verdict, lite.JoinResponse]):
 
 
 class JoinHandler:
-    """Answers `Join` on every member; only the leader adds nodes."""
+    """Answers the requests of nodes that want to join the cluster. Every member answers, but only the leader adds."""
 
     def __init__(self, consensus: RaftConsensus, transport: GrpcRaftTransport) -> None:
         self._consensus = consensus
@@ -212,14 +213,14 @@ class JoinHandler:
     # ------------------------------------------------------------ other members
 
     async def _redirect(self, claim: Claim) -> Verdict:
-        """Answer a request to join on a member that does not lead. Usually the answer only names the leader.
+        """Answer a request to join when this node is not the leader. Usually the answer only names the leader.
 
         There are two special cases:
 
-        - No leader is known, and the caller is a member that has moved. Its new address is then checked and recorded
-          here, because the cluster may need its vote to elect a leader.
-        - The caller is the leader itself. It asks so that another member checks its new address before it announces
-          that address. The answer confirms the request if the leader can be reached there.
+        - No leader is known, and the caller is a member whose address has changed. This node then checks the new
+          address and starts using it, because the cluster may need the caller's vote to elect a leader.
+        - The caller is the leader itself, and has a new address. The leader wants another member to check that address
+          before announcing it. This node confirms the request if it can reach the leader there.
         """
         verdict = self._verdict()
         if verdict.leader == claim.node_id:
@@ -297,7 +298,7 @@ class JoinHandler:
 
 
 class AdmissionService(lite.RaftMembershipBase):
-    """`JoinHandler` over gRPC."""
+    """The gRPC service that receives nodes' requests to join the cluster, and passes them to a `JoinHandler`."""
 
     def __init__(self, admission: JoinHandler) -> None:
         self._admission = admission

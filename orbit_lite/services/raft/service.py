@@ -42,12 +42,14 @@ _log = logging.getLogger("orbit_lite.services")
 
 
 def raft_services(node: RaftConsensus, *, require_identity: bool = True, voters_only: Container[str] = ()) -> list[Any]:
-    """Return the gRPC services of a Raft node, for a `Server` or for grpclib's server, where they are slower.
+    """Return the gRPC services of a Raft node.
+
+    Serve them with orbit-lite's `Server`. They also work with grpclib's server, but are slower there.
 
     Args:
         require_identity: refuse peers that do not identify themselves. False is for tests: any gRPC client can then
             pretend to be a node, and a node that lost its store is not noticed.
-        voters_only: the state machines to which only peers with the role `voter` may propose.
+        voters_only: the names of state machines that take proposals only from peers with the role `voter`.
     """
     gate = _Gate(node, require_identity=require_identity)
     return [_ConsensusService(gate), _PeerService(gate, voters_only)]
@@ -117,10 +119,11 @@ class _Gate:
         return sender
 
     def noted(self, call: CallContext) -> tuple[NodeId, str]:
-        """Check the caller of a stream, and return its node id and the name of its Raft store.
+        """Check the caller of a stream without waiting, and return its node id and the name of its Raft store.
 
-        This is a variant of `check` that never waits. It raises OrbitError if `check` would refuse the caller. It also
-        raises if a member's store name is new to this node, because saving the name would mean waiting for the disk.
+        This raises OrbitError whenever `check` would refuse the caller. It also raises a retryable error if the caller
+        is a member whose store name this node has not saved yet. `check` would save the name, but that means waiting
+        for the disk.
         """
         sender, store = self._introduced(call)
         if sender not in self.node.store.peers() and not self.node.core.is_member(sender):
@@ -153,7 +156,10 @@ class _Gate:
         return found
 
     def _log_once(self, error: OrbitError, host: str | None) -> None:
-        """Log a final refusal, once for each error and host: Raft retries its requests."""
+        """Log that a request from `host` was refused with `error`, unless the error is retryable.
+
+        Raft keeps sending requests, so each class of error is logged only once for each host.
+        """
         what = type(error), host
         if not error.retryable and what not in self._refused and len(self._refused) < MOST_LOGGED:
             self._refused.add(what)

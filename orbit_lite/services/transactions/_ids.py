@@ -14,10 +14,11 @@ from orbit_lite.errors import AuthenticationError, Status, quote
 
 
 class Ids:
-    """Derives the ids under which a transaction is saved from the id that its caller has chosen.
+    """Turns the transaction id that a caller has chosen into the ids under which the transaction is saved.
 
-    A caller with unlimited rights keeps its id unchanged. A caller with limited rights gets two derived ids: one that
-    all callers with the same rights share, and one that belongs to this caller alone.
+    If the caller has unlimited rights, the chosen id is used unchanged. If the caller has limited rights, the
+    transaction is saved under two derived ids. One is derived from the chosen id and the caller's rights, so callers
+    with equal rights share it. The other is derived from the chosen id and the caller's name.
 
     Args:
         id: the id that the caller has chosen.
@@ -26,7 +27,7 @@ class Ids:
 
     Attributes:
         saved: the ids under which the transaction commits.
-        own: the id that belongs to this caller alone, or "" if the caller has no name.
+        own: the id that is derived from the caller's name, or "" if the caller has no name.
     """
 
     def __init__(self, id: str, caller: str, rights: str) -> None:
@@ -38,11 +39,12 @@ class Ids:
         return f"{self._id[:64]}~{sha256(ascii((self._id, scope)).encode()).hexdigest()[:32]}"
 
     async def committed(self, transactions: Transactions) -> str | None:
-        """Return the derived id under which this caller's transaction has committed, or None if no commit is known.
+        """Look up whether this caller's transaction has already committed. Return its saved id if so, or else None.
 
         Raises:
-            AuthenticationError: the caller's rights are limited, and a transaction has committed under the unchanged
-                id. That transaction may belong to a caller with other rights.
+            AuthenticationError: the caller's rights are limited, so its transactions are saved under derived ids. But a
+                transaction has committed under the very id that the caller has chosen. That transaction may belong to a
+                caller with other rights.
             OrbitError: the lookup has failed.
         """
         for id in (self.own, self.saved[0]) if self.own else ():

@@ -48,7 +48,10 @@ def _pack(kinds: Sequence[KeyKind]) -> bytes:
 
 
 def _unpack(packed: bytes, count: int) -> list[KeyKind]:
-    """Decode the key kinds of `count` actors. Empty metadata gives an empty list. Raises ValueError if too long."""
+    """Decode the key kinds (string, integer, ...) of `count` actors from the gRPC metadata value `packed`.
+
+    An empty value gives an empty list. Raises ValueError if `packed` has more bytes than `count` kinds need.
+    """
     if (len(packed) - 1) * len(_SHIFTS) >= count:
         raise ValueError("more kinds than actors")
     kinds = [_KINDS[byte >> shift & 0b11] for byte in packed for shift in _SHIFTS]

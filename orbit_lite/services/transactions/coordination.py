@@ -52,8 +52,8 @@ class _Client:
 
     Attributes:
         name: the random number by which the client identifies itself in its requests.
-        runs: the client's open attempts, by their numbers.
-        may_leave: done once the node stops coordinating for this client.
+        runs: the client's open transaction attempts, by the numbers that the client has given them.
+        may_leave: a future that is resolved when this node stops coordinating transactions for the client.
     """
 
     def __init__(self, name: int) -> None:
@@ -73,13 +73,20 @@ class _Client:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
 
     def forbid(self, number: int) -> None:
-        """Remember to refuse this transaction attempt: the client's request to end it has overtaken its beginning."""
+        """Make sure that the transaction attempt with this number is refused if the client asks to begin it.
+
+        This is needed when the client's request to end the attempt has arrived before its request to begin it.
+        """
         self._undone[number] = None
         if len(self._undone) > _MOST_RUNS:
             del self._undone[next(iter(self._undone))]
 
     def keep(self, number: int, timeout: float | None) -> None:
-        """Postpone the idle timeout of a transaction attempt, so that it outlasts a call with this `timeout`."""
+        """Extend the time after which the transaction attempt `number` is rolled back for being idle.
+
+        `timeout` is the time limit of a call within the attempt. The idle time is counted only from the end of that
+        limit.
+        """
         end = asyncio.get_running_loop().time() + min(timeout or 0.0, ANSWERS_KEPT) + _SILENCE
         self._ends[number] = max(end, self._ends.get(number, 0.0))
 
@@ -99,10 +106,10 @@ class _Client:
 
 
 class _TellingAborts(AbstractContextManager[object, None]):
-    """A context manager that adds "nothing has changed" to the metadata of a `TransactionAborted` from its block.
+    """A context manager that prepares any `TransactionAborted` raised in its block for sending to a remote caller.
 
-    Without that metadata, the remote caller would see only the gRPC status, and would conclude that its request may
-    have taken effect.
+    It adds gRPC metadata which says that the request had no effect. Without that metadata, the caller would see only
+    the gRPC status, and would conclude that its request may have taken effect.
     """
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -302,7 +309,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             self._let_go(client)
 
     async def commit(self, commit_request: lite.CommitRequest) -> lite.TransactionOutcome:
-        """Commit what an attempt has done."""
+        """Commit the changes that an attempt of a client's transaction has made, and return the outcome."""
         with _TellingAborts():
             client, number = self._client(commit_request.fixed_client or commit_request.client), commit_request.number
             try:

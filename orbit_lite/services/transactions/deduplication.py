@@ -51,7 +51,10 @@ class DeduplicationWindow:
         return list(self._running.values())
 
     async def once(self, key: Hashable, handle: Callable[[], Awaitable[None]]) -> None:
-        """Run `handle` unless this key was handled within the window. Raises the error of the first run."""
+        """Run `handle`, unless the outcome of an earlier run for `key` is still remembered.
+
+        If that earlier run has failed, raise its error again.
+        """
         self._forget_old()
         if key in self._answers:
             self.duplicates += 1

@@ -84,19 +84,19 @@ class TransactionPeerService(lite.TransactionPeerBase):
         return TransactedResultConverter.to_proto(value, is_packed=transacted_call.reads_packed)
 
     async def ask(self, ask_request: lite.AskRequest) -> lite.AskResponse:
-        """Report the state of an attempt that this node coordinates."""
+        """Tell another node the state of a transaction attempt that this node coordinates."""
         state = fields(ask_request)
         attempt = required(state, "transaction", TransactionContextConverter.from_proto)
         answer = self._transactions.answer(attempt, wound=flag(state, "wound"))
         return lite.AskResponse("" if answer is None else answer.value)
 
     async def release(self, transaction_context: lite.TransactionContext) -> lite.ReleaseResponse:
-        """Release the locks of an attempt on the actors of this node."""
+        """Release the locks that an attempt of a transaction holds on this node's actors."""
         attempt = TransactionContextConverter.from_proto(transaction_context)
         return lite.ReleaseResponse(self._transactions.release(attempt))
 
     async def finish(self, finish_request: lite.FinishRequest) -> lite.FinishResponse:
-        """Apply an attempt's committed changes to the actors of this node."""
+        """Apply the changes that a transaction has committed to the actors that this node hosts."""
         state = fields(finish_request)
         attempt = required(state, "transaction", TransactionContextConverter.from_proto)
         self._transactions.finish(attempt, each(state, "changes", change_from_proto))

@@ -342,13 +342,13 @@ def _attribute(
 
 
 def _reasons(names: Mapping[str, int], lines: Sequence[str]) -> dict[str, list[str]]:
-    """Assign error lines of the form `name: reason` to their names, and return the reasons of each name.
+    """Group error lines of the form `name: reason` by name, and return the reasons for each name.
 
-    One key may begin with another, so several names may fit a line. The line then belongs to the longest name that
-    still lacks lines.
+    A name stands for an actor, and may itself contain ": ". So one line may fit several names. The line then goes to
+    the longest of those names that has not reached its limit of lines.
 
     Args:
-        names: the most lines that each name can have.
+        names: maps each name to the most lines that it can get.
     """
     longest = max(map(len, names), default=0)
     reasons: dict[str, list[str]] = {name: [] for name in names}

@@ -272,7 +272,10 @@ def _identity(message: TransactionMessage, target: AddressableReference, sender:
 
 
 def _limit(timeout_ms: int) -> Deadline | None:
-    """Return the deadline for a message's `timeout_ms`, or None for 0. The gRPC call's deadline applies besides."""
+    """Return the deadline that is `timeout_ms` milliseconds from now, or None if `timeout_ms` is 0.
+
+    This limits the handling of one message. The deadline of the gRPC call that carries the message applies, too.
+    """
     if timeout_ms < 0:
         raise InvalidArgument(f"timeout_ms: {timeout_ms} is negative")
     return Deadline.after(timeout_ms / 1000) if timeout_ms else None

@@ -112,8 +112,8 @@ class PatientClient(_Client):
     async def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
         """Subscribe to a topic, and yield batches of its updates.
 
-        Until the first batch arrives, the subscription counts as an unfinished call of the test. The simulation skips
-        no idle time while such a call exists.
+        The simulation normally jumps over periods in which nothing happens, but not while the test has an unfinished
+        call. The subscription counts as such a call until its first batch arrives.
         """
         async with aclosing(super()._subscribe(topic)) as attempt:
             with self._opened():

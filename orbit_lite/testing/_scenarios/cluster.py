@@ -102,7 +102,7 @@ class SimulatedCluster(ActorAccess):
             simulation.failure = simulation.failure or error
 
     async def _run(self, test: Awaitable[object]) -> None:
-        """Run the test, and check its invariants until the nodes have settled."""
+        """Run the test, and then wait until the nodes are idle. The test's invariants are checked until that end."""
         __tracebackhide__ = True
         local_nodes.add(self._way(), self._simulation.registry.__contains__, is_in_memory=True)
         try:

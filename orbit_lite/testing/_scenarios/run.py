@@ -138,9 +138,10 @@ class ScenarioSimulation(Cluster):
 
     @contextmanager
     def _surroundings(self) -> Iterator[None]:
-        """Make randomness, clocks and garbage collection deterministic for users' code, beyond what `repeatable` does.
+        """Within the block, make the user's code deterministic in ways that `repeatable` does not cover.
 
-        This also covers names that were imported earlier, as by `from uuid import uuid4`.
+        `os.urandom` draws from the seed, `time.monotonic` and `time.sleep` use virtual time, and garbage collection is
+        off. Since `uuid4` calls `os.urandom`, it is deterministic even after an earlier `from uuid import uuid4`.
         """
         noise = self.world.stream("urandom").randbytes
         with ExitStack() as stack:

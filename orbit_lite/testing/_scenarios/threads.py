@@ -44,7 +44,7 @@ class SteppedThreads(Threads):
         self._asleep: dict[Job, threading.Event] = {}
 
     def is_job(self) -> bool:
-        """Return whether the calling thread differs from the thread that runs the simulation."""
+        """Return whether the caller runs in a worker thread, that is, in any thread but the simulation's."""
         return threading.get_ident() != self._home
 
     def _start(self, job: Job) -> None:
@@ -85,7 +85,10 @@ class SteppedThreads(Threads):
     def wait(self, before: int = 0) -> None:
         """Block in real time until each worker thread has finished its job or sleeps in virtual time.
 
-        Return earlier if the simulated process's event loop gets more than `before` callbacks that are ready to run.
+        Return earlier if a thread hands a callback to the simulated process's event loop.
+
+        Args:
+            before: how many callbacks were ready in that loop beforehand. Only additional callbacks end the wait.
         """
         ready, deadline = self._process.ready, time.perf_counter() + _LONGEST
         while len(ready) <= before and (awake := [job for job in self._working if job not in self._asleep]):

@@ -83,7 +83,10 @@ class Trace:
             yield "its deletion" if change.state is None else f"state {change.state.decode(errors='replace')}"
 
     def lines(self) -> list[str]:
-        """Return the lines to show for a failed test: the trace's last lines, preceded by the latest earlier faults."""
+        """Return the lines of the trace that a failed test shows.
+
+        These are its last `_LAST_LINES` lines. Of the lines before them, only the most recent faults are included.
+        """
         earlier, last = self._lines[:-_LAST_LINES], self._lines[-_LAST_LINES:]
         faults = [line for line, is_fault in earlier if is_fault][-_EARLIER_FAULTS:]
         gap = [f"{'…':>10}  {len(earlier) - len(faults)} lines are left out"] if len(earlier) > len(faults) else []

@@ -73,7 +73,10 @@ class _Request(Call):
 
 
 class _Transport(MemoryTransport):
-    """A transport as a user would write it, on the simulated network. Only entries and proposals have a size."""
+    """A minimal Raft transport on the simulated network, like one that a user might write.
+
+    Only log entries and proposed commands use up a link's bandwidth. All other messages count as 0 bytes.
+    """
 
     def __init__(self, member: _Member) -> None:
         self.addresses = {}
@@ -192,9 +195,9 @@ class MajoritySimulation(Driver):
     def _lose_large_messages(
         self, leader: _Member, followers: list[_Member], many: float, way: float, reads: float
     ) -> None:
-        """Lose the large messages of a minority that includes the leader, and expect the other members to commit.
+        """Drop the large messages of a minority that includes the leader. Expect the other members to commit anyway.
 
-        The fault hits the messages that the minority sends, or the messages in both directions.
+        The random number `way` decides whether large messages to the minority are dropped too, or only those from it.
         """
         count = int(many * (len(followers) // 2))
         broken, healthy = [leader, *followers[:count]], followers[count:]
@@ -211,9 +214,10 @@ class MajoritySimulation(Driver):
         self._expect(healthy, 1, _RECOVERY[self._reports_bytes] * len(broken), may_elect=True)
 
     def _read_far_away(self, leader: _Member, followers: list[_Member], who: float, distance: float, _: float) -> None:
-        """Make one follower distant, let the leader read without a pause, and expect all members to apply a write.
+        """Delay one follower's messages while the leader serves constant reads. Expect all members to apply a write.
 
-        The leader begins hundreds of read rounds before the distant follower has answered the first round.
+        Each read makes the leader confirm its leadership with the followers. The leader begins hundreds of these rounds
+        before the delayed follower has answered the first.
         """
         distant = followers[int(who * len(followers))]
         self._network.delay(between([distant.name], self._network.hosts), 0.2 + 0.1 * distance, inf)

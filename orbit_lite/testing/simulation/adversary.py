@@ -157,7 +157,7 @@ class Adversary:
     def _deafen(self, deaf: SimulatedNode, leader: SimulatedNode) -> None:
         """Cut the link between the node `deaf` and the leader, and pause the clients' writes meanwhile.
 
-        The log of `deaf` thus stays up to date, so that this node can win an election.
+        Without writes, `deaf` misses no log entries while it is cut off. So it can still win an election.
         """
         span = 2 * self.simulation.raft.election_timeout_max
         for client in self.simulation.clients:

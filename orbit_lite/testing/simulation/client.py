@@ -52,8 +52,8 @@ class SimulatedClient:
     """A client of a simulated Raft cluster, which runs one operation at a time and records the results.
 
     Attributes:
-        acknowledged: returns the highest log index that was acknowledged to any client.
-        calls: the recorded history.
+        acknowledged: a function that returns the highest log index of any write acknowledged to any client so far.
+        calls: this client's operations with their times and results, for the linearizability check.
     """
 
     name: str

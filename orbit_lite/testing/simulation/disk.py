@@ -43,7 +43,9 @@ class Write:
 
 
 class SimulatedDisk(MemoryLogStore):
-    """The disk of one node. All its attributes and queries describe durable data.
+    """The disk of one simulated Raft node.
+
+    Reading from it shows only the writes that have become durable, not those that are still in progress.
 
     Attributes:
         fails_next: why the next write fails, or None.
@@ -83,7 +85,10 @@ class SimulatedDisk(MemoryLogStore):
         return self._base + len(self._entries)
 
     def term_at(self, index: int) -> int | None:
-        """Return the term of the durable entry, or None if it is missing or only part of a snapshot."""
+        """Return the term of the log entry `index` on this disk, or None if the disk does not know it.
+
+        Of the entries that a snapshot has replaced, only the last has a known term.
+        """
         if 0 <= (place := index - self._base - 1) < len(self._entries):
             return self._entries[place].term
         if self.snapshot is not None and index == self.snapshot.index:
@@ -130,9 +135,14 @@ class SimulatedDisk(MemoryLogStore):
         """Simulate a power failure: of the writes in progress, only the first few, a random number, reach the disk.
 
         Returns:
-            "" if no write was in progress, and "kept" if all writes reached the disk. Otherwise it is "lost" if none
-            did, or "in part" if some did. In half of these last cases it is "torn" instead, which stands for a write
-            that was cut off in the middle. A torn write has no effect either.
+            A word that describes what has happened:
+
+            - "": no write was in progress.
+            - "kept": all writes reached the disk.
+            - "in part": only some writes reached the disk.
+            - "lost": no write reached the disk.
+            - "torn": reported instead of "in part" or "lost" half of the time. It stands for a write that was cut off
+              in the middle. Such a write has no effect, just like a lost one.
         """
         writing, self._writing = self._writing, []
         self.fails_next, self.failed = None, False

@@ -188,7 +188,7 @@ class Faults:
     # ---------------------------------------------------------------- clocks
 
     def _clock_jump(self, who: float, length: float, _: float) -> str:
-        """Set a clock ahead. Runs with lease reads do not have this, because leases trust clocks."""
+        """Make a node's clock jump ahead. Do nothing if the run uses lease reads, since those need reliable clocks."""
         if self.simulation.raft.lease_reads:
             return ""
         node = self._node(who)

@@ -81,9 +81,10 @@ _UNKNOWN = -1  # a term that only a snapshot had
 
 
 def _voted(voter: SimulatedNode, candidate: SimulatedNode, term: int) -> bool:
-    """Return whether the voter's current disk, or a former disk, shows its vote for `candidate` in `term`.
+    """Return whether `voter` may have voted for `candidate` in `term`, judging by its disk and any disks it has lost.
 
-    A disk with a later term also counts, because that term has overwritten the vote.
+    A disk keeps only the latest term's vote. So if a disk has a later term, the vote cannot be checked, and the result
+    is True.
     """
     states = [disk.hard_state for disk in (voter.disk, *voter.former_disks)]
     return any(state.term > term or (state.term, state.vote) == (term, candidate.node_id) for state in states)
@@ -236,10 +237,10 @@ class Invariants:
         return mirror.snapshot.configuration if mirror.snapshot is not None else None
 
     def saved(self, node: SimulatedNode, ready: Ready, intact: bool) -> None:
-        """Record that a node has written a `Ready` to its disk.
+        """Record that a node has written a `Ready`, a batch of output from its Raft core, to its disk.
 
         Args:
-            intact: whether the Ready's snapshot, if any, was installed.
+            intact: False if the batch installs a snapshot that turned out to be damaged, and was dropped.
         """
         if ready.install is not None and intact:
             mirror = self._mirrors[node.node_id]

@@ -106,9 +106,9 @@ def check_linearizability(
 def _shortest_prefix(
     part: Sequence[Call[OperationT]], model: Model[OperationT], limit: int
 ) -> Sequence[Call[OperationT]]:
-    """Return the shortest prefix of one partition's history that is not linearizable.
+    """Cut the history `part` off at the earliest time at which it is not linearizable, and return the calls until then.
 
-    Calls that ended after this prefix count as calls without an end.
+    A call that is still under way at that time is returned without its end and its result.
     """
     ends = sorted(call.end for call in part if call.end is not None)
     first = bisect_left(ends[:-1], True, key=lambda end: _has_order(_until(part, end), model, limit) is False)

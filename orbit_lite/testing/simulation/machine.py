@@ -36,7 +36,10 @@ class Workload(Model[OperationT], Protocol[OperationT]):
         ...
 
     def query(self, machine: StateMachine, operation: OperationT, /) -> bytes:
-        """Read the machine. This is called when the read is linearizable."""
+        """Answer the read `operation` from `machine`.
+
+        The simulation calls this only once the node has applied enough entries for the read to be linearizable.
+        """
         ...
 
 

@@ -90,7 +90,7 @@ class Network(kernel.Network["SimulatedNode"]):
         """Deliver copies of old requests, as a network that duplicates messages might. Return how many.
 
         Args:
-            share: the fraction to deliver of the sample of requests that `keep` has collected.
+            share: the fraction of the saved requests to deliver. The method `keep` saves a random sample of requests.
         """
         chosen = self._recent[: int(len(self._recent) * share) + 1]
         for rpc in chosen:

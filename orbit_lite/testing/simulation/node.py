@@ -159,9 +159,10 @@ class SimulatedNode:
     # ---------------------------------------------------------------- peers
 
     def admits(self, peer: SimulatedNode) -> bool:
-        """Return whether this node accepts requests from `peer`: it must be a member, or members must vouch for it.
+        """Return whether this node accepts Raft requests from `peer`, by the same rule as a real server.
 
-        Real servers apply the same rule.
+        The peer must be a member according to this node's configuration. That configuration may be out of date, so it
+        is also enough that another member lists the peer as a member.
         """
         if self.core.is_member(peer.node_id) or self._vouching.counts(peer.node_id, peer.disk.store_id):
             return True
@@ -192,9 +193,10 @@ class SimulatedNode:
         return Introduction(CLUSTER, str(self.node_id), self.disk.store_id, members=members)
 
     def accepts(self, peer: SimulatedNode) -> bool:
-        """Return whether this node and `peer` may exchange messages: neither has lost its store since they met.
+        """Return whether this node and `peer` may exchange messages.
 
-        A node saves the id of a member's store at the first contact, as it does after a real transport's handshake.
+        They may not if either has lost its Raft store since their first contact. To detect that, each node saves the id
+        of a member's store at the first contact, as a real node does after the transport's handshake.
         """
         if self.knows(peer) and peer.knows(self):
             return True
@@ -202,9 +204,9 @@ class SimulatedNode:
         return False
 
     def knows(self, peer: SimulatedNode) -> bool:
-        """Return False if a peer has another store than this node remembers for it, and True otherwise.
+        """Return whether `peer` still has the Raft store whose id this node has saved for it.
 
-        At the first contact with a member, remember the id of its store.
+        If no id is saved yet, return True. If the peer is a member, also save the id of its store then.
         """
         known = self.disk.peers().get(peer.node_id)
         if known is not None:
@@ -294,7 +296,11 @@ class SimulatedNode:
         self._arm()
 
     def _finish(self, ready: Ready, *, intact: bool) -> None:
-        """Handle a `Ready` once it is on disk: send its messages, restore, apply entries, and answer reads."""
+        """Do the work in a `Ready` (a batch of output from the Raft core) that had to wait for its write to disk.
+
+        Send its messages, restore the state machine from its snapshot if it has one, apply its committed entries, and
+        answer its reads.
+        """
         for sent in ready.requests:
             if self._trapped("between sends"):
                 return
@@ -552,7 +558,7 @@ class SimulatedNode:
         self.pump()
 
     def wipe(self, disk: SimulatedDisk) -> None:
-        """Lose the disk; the process must be down."""
+        """Simulate the loss of the node's data by replacing its disk with `disk`. The node must not be running."""
         self.former_disks.append(self.disk)
         self.disk = disk
 

@@ -112,7 +112,10 @@ class Simulation(Driver):
     # ---------------------------------------------------------------- what faults ask
 
     def leader(self) -> SimulatedNode | None:
-        """Return the leader with the highest term. No node of the cluster can know this."""
+        """Return the running node that leads in the highest term, or None if no node leads.
+
+        This looks at all nodes at once, which only the simulator can do.
+        """
         leaders = [node for node in self.nodes if node.is_up and node.core.role is Role.LEADER]
         return max(leaders, key=lambda node: node.core.term, default=None)
 
@@ -226,9 +229,9 @@ class Simulation(Driver):
 
 
 def draw_raft_config(random: Random) -> RaftConfig:
-    """Draw a Raft configuration whose limits are so small that runs reach each of them.
+    """Draw a Raft configuration whose limits are so small that simulation runs reach each of them.
 
-    An election timeout spans no more heartbeats than in etcd, which sends ten in that time.
+    The heartbeat interval stays realistic: the shortest election timeout lasts at most ten intervals, as in etcd.
     """
     lease_reads = random.random() < 0.3
     return RaftConfig(

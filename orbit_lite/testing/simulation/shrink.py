@@ -56,10 +56,10 @@ def _size(report: Report) -> tuple[int, int]:
 
 
 def _as_plan(found: Report, first: Report) -> Report:
-    """Return the report `found` of a failed run, with its plan cut down to what the run has really used.
+    """Return a copy of `found`, the report of a failed run, whose plan omits what the run did not need.
 
-    The new plan lists only the actions that were applied, and ends its faults just after the step of the failure. If
-    the failure appeared only after all faults had ended, the plan's number of steps stays as it is.
+    The new plan lists only the actions that were applied. It stops injecting faults right after the step at which the
+    run failed, unless the old plan stopped earlier.
 
     Args:
         first: the report with which shrinking began. The new plan never has more steps than that report's plan.

@@ -43,7 +43,7 @@ KINDS = (
 class SimulationConfig(Config):
     """The settings of a simulated Raft run.
 
-    The defaults find each known way to break Raft within a few hundred seeds.
+    With the defaults, a few hundred seeds are enough to detect each of the known bugs that break Raft.
     """
 
     steps: int = whole(2_000, 1, 1 << 62)

@@ -53,13 +53,15 @@ def duration(draw: float, longest: float = 6.0) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Selects which parts of a seed's run take place. Shrinking a failed run leaves parts out of the full plan.
+    """Selects which parts of a simulation run take place.
+
+    To shrink a failed run, the simulator repeats its seed with plans that leave out more and more.
 
     Attributes:
-        steps: the number of steps after which the faults end.
+        steps: the number of simulation steps after which the faults end.
         clients: how many clients take part.
-        actions: the actions to apply. None applies all actions that the seed draws.
-        calm: whether the network begins without loss, and the run has no adversary.
+        actions: the faults and other actions to apply. None applies all actions that the seed draws.
+        calm: if true, the network begins without losing messages, and no `Adversary` aims faults at the leader.
     """
 
     steps: int
@@ -138,7 +140,7 @@ class Driver(ABC):
         """Return the number of calls that the clients have made."""
 
     def _surroundings(self) -> AbstractContextManager[None]:
-        """Return the context in which the nodes run."""
+        """Return the context manager that wraps the whole run. By default it hides logs and seeds all randomness."""
         return running(self.world)
 
     def run(self) -> Report:

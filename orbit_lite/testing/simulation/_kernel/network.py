@@ -114,7 +114,7 @@ class Network(Generic[_Host]):
                 self.after(seconds, delays.remove, by)
 
     def cut(self, links: Iterable[Link], seconds: float = inf) -> None:
-        """Lose the messages that are sent in the next seconds."""
+        """Drop all messages that are sent on these links during the next `seconds`."""
         self.delay(links, inf, seconds)
 
     def lose_large(self, links: Iterable[Link], largest: int) -> None:

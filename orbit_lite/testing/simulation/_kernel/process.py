@@ -163,7 +163,7 @@ class Process(ManualLoop, VirtualTimeLoop):
         self.close()
 
     def __del__(self) -> None:
-        """Do not warn of a process that was not closed: it holds no files."""
+        """Do nothing. asyncio would warn of an unclosed event loop here, but this loop has no files to close."""
 
     # ------------------------------------------------------------ as an event loop
 
@@ -293,7 +293,11 @@ def repeatable(world: _Seeded) -> Iterator[None]:
 
 
 class _Defects(logging.Handler):
-    """A logging handler that records each logged exception as a `Violation`, unless a peer or a fault can cause it."""
+    """A logging handler that records each unexpected exception in the log as a `Violation`.
+
+    The classes in `expected` are ignored. So is every OrbitError except InternalError, because a peer or a fault can
+    cause such errors.
+    """
 
     def __init__(self, broken: list[Exception], world: World, expected: tuple[type[BaseException], ...]) -> None:
         super().__init__(logging.ERROR)
@@ -328,7 +332,11 @@ def quiet(broken: list[Exception], world: World, expected: tuple[type[BaseExcept
 
 @contextmanager
 def running(world: World, expected: tuple[type[BaseException], ...] = ()) -> Iterator[None]:
-    """Wrap a run of real nodes: hide their logs, seed all randomness, and free their processes on exit."""
+    """Wrap a simulation run: hide the nodes' logs, seed all randomness, and free the simulated processes on exit.
+
+    Args:
+        expected: errors that actors raise on purpose, so that logging them does not fail the run.
+    """
     with quiet(world.broken, world, expected), repeatable(world):
         try:
             yield

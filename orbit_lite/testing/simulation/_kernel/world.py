@@ -40,7 +40,8 @@ class World:
         digest: a hash of all steps, which is equal in equal runs.
         trace: a readable line for each event, or None if the run is not traced.
         coverage: how often each fault took effect.
-        broken: the violations that `run_until` raises. Raised on the spot, the code under test would catch them.
+        broken: the violations of rules found so far. `run_until` raises the first of them. They are not raised where
+            they are found, because the code under test would catch them there.
         clean_ups: functions that free the processes after the run.
     """
 
@@ -85,7 +86,10 @@ class World:
         return True
 
     def run_until(self, is_over: Callable[[], bool]) -> bool:
-        """Run events until the condition holds. Return False if none are left. Raises Violation."""
+        """Run events until `is_over()` is true, and return True. Return False if the events run out before that.
+
+        Raises Violation as soon as a rule is broken.
+        """
         while not self.broken and not is_over():
             if not self.advance():
                 return False
@@ -126,6 +130,10 @@ class World:
         self.digest = hash((self.digest, self.now, what, facts))
 
     def note(self, who: object, what: str) -> None:
-        """Add a line to the trace. Building `what` costs more than the event, so check `trace is not None` first."""
+        """Add a line to the trace, if the run is traced.
+
+        Formatting the text `what` takes longer than simulating an event. So callers should check `trace is not None`
+        before they format it.
+        """
         if self.trace is not None:
             self.trace.append(f"{self.now:9.4f}  {who!s:<6} {what}")

@@ -99,10 +99,10 @@ class Cluster:
         self.watch(node, event)
 
     def _follow(self, node: Node, change: Change) -> None:
-        """Handle a change that a node's directory has applied.
+        """React to a change that `node` has applied to its copy of the directory.
 
-        The node calls an actor as soon as it learns that the actor has moved. Each new log entry about a node is
-        checked and counted.
+        If an actor's placement has changed, make the node call that actor at once. If a node's record has changed,
+        check the log entry against the lease rules and count it. That is done only for the first copy that applies it.
         """
         if isinstance(change, PlacementChange):
             node.process.call_soon(node.call, change.reference)

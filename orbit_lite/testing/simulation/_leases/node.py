@@ -77,7 +77,7 @@ class Node:
         self._tasks.spawn(self.directory.start(), "start")
 
     def register_anew(self) -> None:
-        """Make the node propose a new record of itself to the directory, by announcing a changed port."""
+        """Make the node propose a new version of its record in the directory, by announcing another port."""
         self.directory.announce(replace(self._info, port=self._info.port + 1))
 
     def leave(self) -> None:
@@ -104,13 +104,17 @@ class Node:
     def lease_ends(self) -> float:
         """The time at which the node's lease ends, by the node's own clock.
 
-        The directory may report an earlier time to the node's shards, the other processes that run its actors.
+        This may be later than `directory.lease_ends`. That is the time which the directory reports to the node's
+        shards, the other processes that run the node's actors.
         """
         return self.directory._registration.lease.ends
 
     @property
     def works_until(self) -> float:
-        """The time until which the node's actors may still run, also in its shards, if its lease is not renewed."""
+        """The time until which the node's actors may still run if its lease is not renewed.
+
+        This includes actors in the node's other processes (its shards), which may not hear that the lease is lost.
+        """
         return max(self._vacant_from, self.lease_ends + GRACE, self._promised + GRACE)
 
     @property
@@ -120,10 +124,10 @@ class Node:
 
     @property
     def support(self) -> tuple[int, float]:
-        """The pair (incarnation, since) that describes the support which the node believes it has.
+        """The node's belief about who confirms its heartbeats, as the pair (incarnation, since).
 
-        `incarnation` identifies the node's current start. As far as the node knows, a majority of the voters has been
-        confirming its heartbeats from the time `since` on, by the node's own clock.
+        The node believes that a majority of the voters has been confirming its heartbeats from the time `since` on, by
+        its own clock. `incarnation` identifies the start of the node to which those heartbeats belong.
         """
         return self.directory._registration.incarnation, self.directory._registration.support.since
 
@@ -162,7 +166,7 @@ class Node:
         self._seeking.discard(actor)
 
     def runs(self, actor: AddressableReference) -> bool:
-        """Return whether the actor could run a method here now, or may still be in `on_deactivate`."""
+        """Return whether code of the actor may be running on this node now: a method, or its `on_deactivate`."""
         if not self.process.is_alive:
             return False
         now, activation = self.process.time(), self.actors.get(actor)

@@ -19,7 +19,10 @@ _ROUNDING = 1e-6
 
 
 class Promises:
-    """Checks heartbeats, witnesses' answers and log entries against the rules of the lease protocol.
+    """Checks that the simulated nodes follow the rules of the lease protocol.
+
+    It checks each heartbeat, each answer of a voter that receives heartbeats (a witness), and each log entry about a
+    lease.
 
     Args:
         nodes: the latest process of each node, by name.
@@ -35,10 +38,10 @@ class Promises:
         self._testified: dict[tuple[str, str, int], int] = {}  # the suspicion's revision
 
     def asks(self, node: Node) -> None:
-        """Check a node's belief that a majority confirms its heartbeats. Called whenever the node sends a heartbeat.
+        """Check that a node does not count on heartbeat confirmations that it never got. Called at each heartbeat.
 
-        The node believes this from a certain time on. The run fails if most voters have given it no confirmation since
-        that time.
+        The node keeps a time since which, as it believes, a majority of the voters has confirmed its heartbeats. The
+        run fails if more than half of the voters have in fact confirmed none since that time.
         """
         core, now = node.log.core, self._world.now
         if self._voters_index < core.log.configuration_index and not core.is_changing:
@@ -58,10 +61,11 @@ class Promises:
         return any(node.log.core.log.configuration_index > self._voters_index for node in self._nodes.values())
 
     def answered(self, witness: Node, request: Renew | Testify, answer: Answer) -> None:
-        """Check the answer of a witness (a voter that receives heartbeats) to a heartbeat or to a request to testify.
+        """Check the answer that the voter `witness` gives to a request about another node's lease.
 
-        The witness must not overstate how long a node has been silent. Once it has testified to that silence, it must
-        not confirm the node's heartbeats any more.
+        A `Renew` is a heartbeat of that node. A `Testify` asks the witness how long the node has been silent. The
+        witness must not overstate that silence. Once it has answered a `Testify`, it must not confirm the node's
+        heartbeats any more, until the node's record in the log changes.
         """
         if answer.silence is None:
             return
@@ -79,7 +83,7 @@ class Promises:
             self._world.fail("testimony", f"{witness.name} supports {name} after it has testified")
 
     def committed(self, node: Node, entry: Register | None) -> None:
-        """Check a log entry about a node's lease when the first replica applies the entry.
+        """Check a committed log entry about the lease of `node`. Called once, when the first replica applies it.
 
         Args:
             entry: the node's new record in the directory, or None if the directory has removed the node.

@@ -154,9 +154,9 @@ class _LeaseSimulation(Driver):
         return f"{name} has no vote"
 
     def _act(self, action: Action) -> None:
-        """Inject the fault `action`, either now or later, as its first random number decides.
+        """Inject the fault `action` now, or, in three of ten cases, postpone it until a failover is under way.
 
-        A postponed fault hits the next node that reports a step of a failover, such as losing its lease. That is when a
+        A postponed fault hits the next node that reaches a step of a failover, such as losing its lease. That is when a
         fault does the most harm.
         """
         if action.draws[0] < 0.3:
@@ -270,8 +270,8 @@ class _LeaseSimulation(Driver):
     def _leave_bare_majority(self, node: Node, seconds: float, luck: Random) -> None:
         """Cut a node off from the leader, and let its heartbeats reach just enough voters for a majority.
 
-        The leader then suspects that the node is dead, and the node's lease depends on those few voters. At that point,
-        disturb them: replace them with learners, restart them, or slow them down.
+        The leader then suspects that the node is dead, and only those few voters keep the node's lease alive. This
+        fault disturbs them, too: it replaces them with learners, restarts them, or slows them down.
         """
         cluster, followers = self._cluster, self._followers(luck)
         if not followers:
@@ -297,8 +297,8 @@ class _LeaseSimulation(Driver):
     def _outvote(self, node: Node, seconds: float, luck: Random) -> None:
         """Isolate a node so that its heartbeats reach only one voter, and then change the set of voters.
 
-        All learners are promoted, so that the one voter's confirmations are a smaller share of the votes. The isolated
-        node and up to two random followers switch between voter and learner, too.
+        All learners are promoted, so that this one voter is further from being a majority. The isolated node is demoted
+        if it is a voter, and promoted if it is a learner. Up to two random followers are demoted.
         """
         if followers := [name for name in self._followers(luck) if name != node.name]:
             self._isolate(node.name, followers[:1], seconds)
@@ -308,8 +308,9 @@ class _LeaseSimulation(Driver):
     def _elect_old_leader(self, luck: Random) -> None:
         """Make a node of an old release the leader, and cut another node off from it.
 
-        The old release knows no heartbeats between nodes, and judges leases only by the time that the log records. So
-        this leader ends the cut-off node's lease, although a majority still confirms that node's heartbeats.
+        The cut-off node still sends heartbeats to a majority of the voters, which should keep its lease alive. But the
+        old release knows nothing of these heartbeats, and judges leases only by the times in the log. So the old leader
+        ends the lease anyway.
         """
         cluster, world, followers = self._cluster, self.world, self._followers(luck)
         if len(followers) < 2:
@@ -322,9 +323,10 @@ class _LeaseSimulation(Driver):
         self._end = max(self._end, world.now + 4 * FAILOVER)
 
     def _delay_registration(self, node: Node, seconds: float, luck: Random) -> None:
-        """Delay a node's new registration, so that it reaches the leader just before the node's lease is ended.
+        """Make a node register again, and delay that request so that it races with the expiry of the node's lease.
 
-        The registration arrives after a voter has testified that the node is silent.
+        The request reaches the leader after a voter has reported the node as silent, but just before the leader ends
+        the lease.
         """
         self._network.hold(links([node.name], self._cluster.names, RAFT), FAILOVER + seconds)
         node.process.post(node.register_anew)

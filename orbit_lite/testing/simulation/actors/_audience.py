@@ -68,7 +68,7 @@ class Audience:
         self._tasks = [host.process.spawn(self._listen(*subscriber)) for subscriber in self._seen]
 
     def behind(self) -> str:
-        """Describe a subscriber that has not seen all committed entries. Return "" if there is none."""
+        """Describe a subscriber that has not yet seen all committed operations of its account; "" if there is none."""
         for (name, method, _), seen in self._seen.items():
             if seen < len(self._books[name]):
                 return f"a subscriber of {name} {method} has seen {seen} of {len(self._books[name])} entries"
@@ -85,9 +85,10 @@ class Audience:
         problem = ""
 
         def take_one(updates: Sequence[Update]) -> int:
-            """Check the first of the updates, and return how many updates are consumed.
+            """Check `updates[0]`, and store what is wrong with it in `problem`.
 
-            That is 1 if the update is correct. Once a problem is found it is 0, which makes the caller stop reading.
+            Return the number of updates consumed. That is 1 while no problem is found, and 0 afterwards, which makes
+            the caller stop reading.
             """
             nonlocal problem
             problem = problem or self._check(name, method, number, updates[0])

@@ -194,7 +194,7 @@ class ClusterSimulation(Cluster, Driver):
         """Raise Violation if the finished work has broken a rule."""
 
     def _count_lasting_calls(self) -> int:
-        """Return how many scheduled calls the simulation need not wait for, since they are due long after its end."""
+        """Return how many scheduled calls fall due long after the end of the simulation. It does not wait for these."""
         return 0
 
     def _surroundings(self) -> AbstractContextManager[None]:

@@ -20,10 +20,10 @@ _SEATS = 7
 
 @dataclass
 class IndexedBook(Book):
-    """The state of an account, with indexed fields.
+    """The state of an account of the simulated bank, with indexed fields.
 
     Attributes:
-        seat: a unique value from a small range, so that accounts often compete for the same value.
+        seat: a field with a unique index. Its values come from a small range, so accounts often compete for one.
     """
 
     cents: Annotated[int, Indexed] = 0

@@ -25,10 +25,10 @@ _SHORT = re.compile(r"short of money after (\d+) entries")
 
 @dataclass
 class Book:
-    """The state of an account.
+    """The state of an account of the simulated bank.
 
     Attributes:
-        entries: the numbers of the operations that have changed the account.
+        entries: the operations that have changed the account, in order. Each is given by its `Operation.number`.
     """
 
     cents: int = 0
@@ -37,7 +37,11 @@ class Book:
 
 @actor(BOOK)
 class Account:
-    """An account of the simulated bank. Each method but `read` returns how many entries the books have afterwards."""
+    """An account of the simulated bank.
+
+    An account's state (its `Book`) has one entry for each operation that has changed the account. Each method except
+    `read` returns the resulting number of entries, for each account that the method involves.
+    """
 
     state: Book
     context: ActorContext
@@ -86,7 +90,7 @@ class Operation:
         cents: the amount moved from the first account to the second.
         begin: when the customer asked.
         end: when the customer got the answer.
-        seen: the number of entries in each account's book, according to the answer.
+        seen: for each account, how many operations had changed it, according to the answer.
         is_done: whether the operation took effect. False if it was refused.
     """
 
@@ -112,7 +116,10 @@ class Operation:
         return {first: self.cents if self.kind == "gift" else -self.cents, others[0]: self.cents}
 
     def answered(self, result: Any) -> None:
-        """Record that the operation took effect, and the lengths of the books in its result."""
+        """Record that the operation took effect.
+
+        `result` says how many operations have changed each account. These counts are stored in `seen`.
+        """
         self.is_done = True
         if result is None:
             return
@@ -120,7 +127,11 @@ class Operation:
         self.seen = dict(zip(self.accounts, lengths, strict=False))
 
     def refused(self, message: str) -> None:
-        """Handle a refusal of this operation. If `message` has the account's number of entries, put that in `seen`."""
+        """Record that the bank has refused this operation with the error text `message`.
+
+        If the account was short of money, the text says how many operations had changed the account. That count is
+        stored in `seen`.
+        """
         if (length := length_in(message)) is not None:
             self.seen = {self.accounts[0]: length}
 

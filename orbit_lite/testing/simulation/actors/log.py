@@ -214,7 +214,10 @@ class Log:
             replica.process.post(replica.catch_up, index, self.term)
 
     def read(self, replica: Replica, answer: asyncio.Future[int]) -> None:
-        """Answer with the index up to which the replica must apply the log before it reads."""
+        """Simulate Raft's ReadIndex: resolve `answer` with the index that `replica` must apply before it may read.
+
+        `answer` fails with NotLeader if no working leader reaches the replica.
+        """
         if self.leader_for(replica.node_id) is None:
             replica.process.post(settle, answer, NotLeader("nobody leads the cluster"))
         else:

@@ -243,7 +243,10 @@ class Calls:
         return await self._ask(node_id, lambda member: member.system.deadlocks.follow(call_id, trail), _PATIENCE)
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
-        """Continue a search for a deadlock at a transaction's coordinator. See `OtherTrails`."""
+        """Ask the node that coordinates `transaction` to continue a deadlock search. See `OtherTrails`.
+
+        Return the cycle of waiting calls, or None if the search finds none.
+        """
         return await self._ask(
             transaction.coordinator,
             lambda member: member.system.deadlocks.follow_transaction(transaction, trail),
@@ -268,9 +271,13 @@ class Calls:
             raise from_description(refusal, peer=str(home))
 
     async def ask_verdict(self, node_id: NodeId, incarnation: str, record_id: str) -> bool | None:
-        """Ask a node whether one attempt of an actor call has crashed its earlier process, or cost it its lease.
+        """Ask a node whether an attempt of an actor call has crashed the node, or has made the node lose its lease.
 
-        Return None if the node does not know the process, which `incarnation` identifies. See `Probation`.
+        Return None if the node does not know the process in which the attempt ran. See `Probation`.
+
+        Args:
+            incarnation: the id of that process.
+            record_id: the id of the record that the attempt saved before it ran.
         """
         return await self._ask_briefly(
             node_id, lambda member: member.wiring.hosting.probation.verdict(incarnation, record_id)
@@ -394,9 +401,10 @@ class Member(LocalNode):
         self.system = self.actors
 
     def _prepare(self) -> None:
-        """Make the workflow engine wrap each attempt at a step in the constructor's argument `around_steps`.
+        """Hook into the workflow engine, so that each attempt at a step runs in the context manager `around_steps`.
 
-        This is called before the node's components start. Subclasses extend it with their own preparations.
+        `around_steps` is an argument of the constructor. This method is called before the node's components start.
+        Subclasses extend it with their own preparations.
         """
         observer, watch = self.wiring.hosting.actors._workflows.engine.telemetry, self._around_steps
         usual = observer.attempt

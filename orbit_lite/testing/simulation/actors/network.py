@@ -95,7 +95,10 @@ class Network(kernel.Network[_Host]):
         *,
         timeout: float,
     ) -> AsyncGenerator[_Result, None]:
-        """Like `call`, but yield the values that `work` sends before it returns. Close the generator."""
+        """Simulate a streaming call: run `work(host, send)` on the target, and yield each value that it sends.
+
+        The errors are those of `call`. The caller must close the generator when it is done.
+        """
 
         async def receive(put: Callable[[_Result], Awaitable[None]]) -> None:
             arrived: asyncio.Queue[_Result | None] = asyncio.Queue()

@@ -119,7 +119,8 @@ class Witness:
     def answered(self, operation: Operation) -> None:
         """Check that a successful operation is in the committed log when its customer gets the answer.
 
-        The answer says which entry of each account the operation is. Raises Violation if the committed entry differs.
+        Each account lists the operations that have changed it. The answer gives this operation's position in that list.
+        Raises Violation if the committed list has no operation, or another one, at that position.
         """
         for name, length in operation.seen.items() if operation.is_done and operation.effects else ():
             book = self.books[name]
@@ -130,7 +131,8 @@ class Witness:
         """Check the whole history of operations at the end of the run. Raises Violation.
 
         Args:
-            outside: by kind, the numbers of the operations that have moved money out of the bank or into it.
+            outside: the numbers of the operations that systems outside the bank have committed. The key "export" lists
+                those that moved money out of the bank, and "import" those that moved money in.
         """
         for book in self.books.values():
             for place, (number, time) in enumerate(book):
@@ -153,7 +155,13 @@ class Witness:
                     self._check_order(operation, seen)
 
     def _check_order(self, operation: Operation, seen: Mapping[str, int]) -> None:
-        """Check that the account states in an operation's answer all existed at one moment during the operation."""
+        """Check that an operation saw a consistent view of the accounts.
+
+        There must be one moment, between the operation's begin and end, at which all accounts had the states it saw.
+
+        Args:
+            seen: for each account, how many operations had changed it, according to this operation's answer.
+        """
         after, before = operation.begin, operation.end or inf
         for name, length in seen.items():
             book = self.books[name]

@@ -37,7 +37,10 @@ class Cluster:
         self._unanswered: set[AddressableReference] = set()
 
     def start(self, node_id: NodeId, process: Process) -> Node:
-        """Start a node. It takes over the address of any earlier process with this id, which may still run."""
+        """Start a simulated node in `process`, and return it.
+
+        From now on, messages for `node_id` go to the new node, even if an earlier node with this id is still running.
+        """
         self._starts += 1
         info = NodeInfo(node_id, f"http://{node_id.key}:50051", 50051, _HOSTED)
         node = self.nodes[node_id] = Node(info, self.network, process.post, incarnation=self._starts << 10)
@@ -77,7 +80,10 @@ class Cluster:
     # ------------------------------------------------------------ actors
 
     def call(self, node: Node, actor: AddressableReference, forwards: int = 0) -> None:
-        """Send a call to a node, which runs or forwards it as `Ownership` does."""
+        """Simulate a call of `actor` that arrives at `node`.
+
+        The node runs the call or forwards it to the actor's host, as the class `Ownership` does on a real node.
+        """
         node.spawn(partial(self._serve, node, actor, forwards))
 
     def call_all(self, leases: float) -> None:

@@ -44,7 +44,10 @@ class MemoryEtcd:
         self._unsent: list[Entry] = []
 
     def follow(self, watcher: Watcher) -> tuple[Sequence[Entry], int]:
-        """Return all keys and the revision. The watcher gets later changes, and maybe some earlier ones."""
+        """Subscribe `watcher` to changes, and return all current entries and the current revision.
+
+        The watcher gets every later change. It may also get some changes that the returned entries already include.
+        """
         self.watchers[watcher] = None
         self.sent += len(self.entries)
         return [self.entries[key] for key in sorted(self.entries)], self.revision

@@ -42,7 +42,7 @@ class Phase:
         reports: the number of calls in which a node asks another node which actors it hosts.
         lookups: the number of calls in which a node asks another node where an actor lives.
         placements: the highest number of placements (records of where an actor lives) that any one node keeps.
-        memory_bytes: the memory that this node uses for its list of members and its placements.
+        memory_bytes: the memory that the node with the most placements uses for them and for its list of members.
     """
 
     name: str

@@ -31,7 +31,7 @@ class Changes:
 
 @dataclass
 class EarlierChanges:
-    """The state in a version of the program that has no indexes yet."""
+    """An actor's state as an earlier version of its class declares it: like `Changes`, but without indexes."""
 
     numbers: list[int] = field(default_factory=list)
     tag: int = 0

@@ -26,18 +26,18 @@ _DENIED = "`outcome` had said that its id has not committed"
 
 @dataclass(eq=False, slots=True)
 class Transact:
-    """The record of one call of `transact`.
+    """The record of one call of `transact` in a random program.
 
     Attributes:
         outer: the execution of the enclosing transaction's function, if this call is nested.
         keys: the keys of the actors that the transaction may lock.
-        barred: the transaction ids that `outcome` has reported as not committed during this call. This call must not
-            commit under them afterwards.
+        barred: transaction ids under which this call must no longer commit. An id is added if a program asks for its
+            outcome during this call, and is told that it has not committed.
         end: when the call returned or raised.
-        has_yielded: whether the call raised a retryable TransactionAborted. The actor's method that made the call may
-            then run again.
-        may_go_on: whether the call was cancelled after its function had returned, so that the commit may still be under
-            way. The actor's method that made the call then answers its own caller only after that commit.
+        has_yielded: whether the call raised a retryable TransactionAborted. If an actor's method made the call, that
+            method may then run again.
+        may_go_on: whether the call was cancelled after the transaction's function had returned. The commit may then
+            still be under way. If an actor's method made the call, the method's answer waits for that commit.
     """
 
     step: Step
@@ -68,7 +68,7 @@ class Run:
 
     @property
     def attempt(self) -> Run:
-        """The execution of the outermost transaction function around this execution; `self` if it is not nested."""
+        """The `Run` of the outermost transaction that encloses this one, or `self` if this one is not nested."""
         return self if self.transact.outer is None else self.transact.outer.attempt
 
 
@@ -97,9 +97,9 @@ class Turn:
         unit: the `Unit` (group of changes that commit together) to which the method's next changes belong.
         leaving: while a streaming method is suspended at a `yield`, the unit of its changes before that `yield`.
         changes: the changes that the method made outside its transactions.
-        is_tainted: whether the method is read-only, but may see a forbidden change of the actor. That happens if this
-            method, or a read-only method that runs at the same time, has made a change.
-        edits: the kinds of edits that the method and its tasks have tried.
+        is_tainted: whether this method is read-only, and may see a change that will never be saved. Such a change comes
+            from a read-only method that has changed the actor anyway: this method, or one that runs at the same time.
+        edits: the kinds of edits, such as "put" or "append", that the method and its tasks have tried.
     """
 
     call: Call
@@ -120,23 +120,25 @@ class Turn:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """Says where a step of a random program runs. A task has the place of the step that started it.
+    """Says in which actor method and in which transaction a step of a random program runs.
+
+    If a step starts a task, the task's steps have the same `Place`.
 
     Attributes:
         turn: the execution of the actor's method that contains the step, or None outside methods.
-        function: the execution of the transaction function that contains the step, or None. If the step is in a method,
-            only a transaction that this method has begun counts.
+        function: the execution of the transaction function that contains the step, or None. Inside a method, this is
+            set only by a transaction that the method has begun itself, not by a transaction of the method's caller.
     """
 
     turn: Turn | None = None
     function: Run | None = None
 
     def transaction(self) -> tuple[Run | None, str]:
-        """Work out which transaction an actor call joins if a program makes the call at this place.
+        """Return the transaction that an actor call would join if it were made here, and any objection to the call.
 
         Returns:
-            A pair. The first item is the execution of the transaction's function, or None if the call joins no
-            transaction. The second item says why the call must not take effect, or is "" if it may.
+            A pair `(run, veto)`. `run` is the execution of the transaction's function, or None if the call joins no
+            transaction. `veto` says why the call must not take effect, or is "" if it may.
         """
         run, turn = self.function, self.turn
         if run is None and turn is not None and (run := turn.call.run) is not None:
@@ -265,11 +267,12 @@ class History:
             self.fail("blame", f"{turn.unit} took no slug, and failed: {error}")
 
     def answered(self, call: Call, number: int, seen: list[int]) -> None:
-        """Record that a caller has got the result of a call.
+        """Record that the caller of an actor's method has got the result.
 
         Args:
-            number: identifies the `Unit` (group of changes) whose execution has returned the result.
-            seen: the numbers of the changes that the result shows.
+            number: the number of the `Unit` that groups the method's changes. If the method has run several times, this
+                tells which execution has returned the result.
+            seen: the numbers of all changes that the actor's state contained, according to the result.
         """
         unit = self._units[number]
         unit.is_confirmed = True
@@ -320,10 +323,12 @@ class History:
 
     @contextmanager
     def changing(self, place: Place, number: int | None = None, edit: Edit | None = None) -> Iterator[int]:
-        """Record the state change or the scheduled call that the block makes. Yield the change's number.
+        """Wrap a block that changes an actor's state or schedules a call, and record that as a `Change`.
+
+        Yield the number that identifies the change.
 
         Args:
-            number: the number of the scheduled call. None draws a new number.
+            number: for a scheduled call, the number that the call already has. None assigns a new number.
         """
         turn = place.turn
         assert turn is not None  # noqa: S101  # only methods have such steps
@@ -475,7 +480,10 @@ class History:
                 run.attempt.transact.barred.add(name)
 
     def free_since(self) -> dict[str, float]:
-        """Return for each actor when its last transaction ended, or the current time if a transaction is open."""
+        """Return, by actor key, the time at which the last transaction that may lock the actor has ended.
+
+        If such a transaction is still open, the actor's value is the current time.
+        """
         ends = dict.fromkeys(KEYS, 0.0)
         for transact in (run.transact for run in self._runs if run.transact.outer is None):
             for key in transact.keys:

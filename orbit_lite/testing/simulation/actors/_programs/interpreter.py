@@ -208,7 +208,7 @@ class Interpreter:
     # ------------------------------------------------------------ asyncio
 
     async def sleep(self, step: Step) -> None:
-        """Wait for `seconds`, and then for `count` rounds of the event loop."""
+        """Sleep for `step.seconds`, and then yield to the event loop `step.count` times."""
         for seconds in (step.seconds, *[0.0] * step.count):
             await asyncio.sleep(seconds)
 

@@ -48,10 +48,11 @@ class Model:
     """The expected contents of an actor's collections and indexed fields, as plain Python values.
 
     Attributes:
-        table: the durable dict.
-        queue: the durable list, by position.
-        end: the list's next position.
-        is_checked: whether the slug was set by a class that checks its uniqueness.
+        table: the contents of the actor's durable dict.
+        queue: the items of the actor's durable list, by position.
+        end: the position that the next appended item gets.
+        slug: the value of the actor's field that has a unique index.
+        is_checked: whether the version of the actor's class that set `slug` had the unique index, and so checked it.
     """
 
     table: dict[int, list[int]] = field(default_factory=dict)
@@ -90,10 +91,10 @@ class Model:
 
 
 def model_of(numbers: Iterable[int], edits: Mapping[int, Edit]) -> Model:
-    """Return the expected contents of an actor whose state lists these change numbers.
+    """Return the contents that an actor should have after the changes with these `numbers`, applied in order.
 
     Args:
-        edits: the edit of each change, by the change's number.
+        edits: what each change does to the actor, by the change's number.
     """
     model = Model()
     for number in numbers:

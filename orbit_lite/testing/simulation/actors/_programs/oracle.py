@@ -12,16 +12,18 @@ from dataclasses import dataclass, field
 
 @dataclass(eq=False, slots=True)
 class Unit:
-    """A group of changes that take effect together or not at all. A unit "counts" if its changes take effect.
+    """A group of changes that take effect together or not at all, such as those of one execution of a method.
 
     Attributes:
         parent: the unit of the enclosing transaction's function, or None.
-        veto: why the unit must not count, or "" if it may.
-        is_confirmed: whether a caller has received the unit's result. The unit must then count if its parent counts.
-        seen: the numbers of the changes that showed in the results of this unit's calls. If the unit counts, these
-            changes must be saved.
-        claims: the work that this unit is an execution of. Each key is something that may take effect only once, such
-            as a call or a transaction's id. The value is the execution of it that this unit belongs to.
+        veto: why the unit must not take effect, or "" if it may.
+        is_confirmed: whether a caller has received the unit's result. The unit must then take effect, unless it has a
+            parent that does not.
+        seen: the numbers of the changes that this unit's code has seen in the results of its actor calls. If the unit
+            takes effect, these changes must be saved.
+        claims: serves to check that retried work takes effect only once. Each key is an actor call or a transaction
+            that this unit carries out. The value is the execution of that work to which the unit belongs. Two units
+            with different values for one key must not both take effect.
     """
 
     number: int
@@ -53,9 +55,10 @@ class Unit:
 
 @dataclass(eq=False, slots=True)
 class Change:
-    """A change of an actor's state, or a scheduled call, with the conditions under which it is saved.
+    """A change of an actor's state, or a scheduled call, with the rules for when it must or may be saved.
 
-    The conditions name units: groups of changes that take effect together or not at all.
+    Whether it is saved depends on which units take effect. A `Unit` is a group of changes that take effect together or
+    not at all.
 
     Attributes:
         must: the change must be saved if any of these units takes effect.
@@ -70,11 +73,13 @@ class Change:
 
 
 def broken_rules(units: Iterable[Unit], changes: Iterable[Change], saved: Container[int]) -> Iterator[tuple[str, str]]:
-    """Yield the name and details of each broken rule. Call this once all work has ended.
+    """Check that the right changes were saved, and yield the name and details of each rule that is broken.
+
+    Call this only after all random programs have ended.
 
     Args:
-        units: all units, with parents before their children.
-        saved: the numbers of the changes in the log.
+        units: all groups of changes that take effect together. A parent must come before its children.
+        saved: the numbers of the changes that are in the committed log.
     """
     proven: set[Unit] = set()
     for change in changes:

@@ -91,7 +91,7 @@ def run_programs(
 
 
 class _Node(ActorAccess):
-    """Gives a program that runs on a node access to that node's actor system."""
+    """Lets a random program call actors directly through the actor system of one simulated node."""
 
     def __init__(self, member: Member) -> None:
         self._member = member

@@ -80,10 +80,15 @@ class Saved:
         return model_of(state.numbers, self._history.edits)
 
     def _check_slugs(self, before: dict[str, Changes], states: dict[str, Changes]) -> None:
-        """Check that a log entry has not given an actor the `slug`, a unique field, that another actor has.
+        """Check that a log entry has not given two actors the same `slug`, a field with a unique index.
 
-        An earlier version of the actor's class has no unique index, and may set any slug. It may even take a slug that
-        another actor has just taken in the same log entry. So the slugs that it sets in this entry are ignored.
+        Some nodes may run an earlier version of the actor's class. That version lacks the index, so it may set any
+        slug, even one that another actor has set in the same log entry. The check therefore skips the slugs that the
+        earlier version has set in this entry.
+
+        Args:
+            before: the actors' states before the entry, by key.
+            states: the actors' states after the entry, by key.
         """
         kept = {key for key, state in before.items() if key in states and states[key].slug == state.slug}
         checked = {key for key, state in states.items() if key not in kept and self._model(state).is_checked}

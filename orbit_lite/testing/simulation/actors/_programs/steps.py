@@ -173,7 +173,7 @@ class _Drawing:
                 yield kind
 
     def _seconds(self) -> float:
-        """Return a random duration, from less than a message takes to as long as a long transaction takes."""
+        """Return a random duration between 0.3 ms (shorter than a message's delay) and 0.3 s (a long transaction)."""
         return 0.0003 * math.pow(1000, self._random.random() ** 1.5)
 
     def _step(self, scope: _Scope, kind: str = "") -> Step:

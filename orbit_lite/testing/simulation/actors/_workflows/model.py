@@ -78,17 +78,26 @@ class Model:
     # ------------------------------------------------------------ what steps do
 
     def argument(self, name: str, number: int) -> None:
-        """Check that a workflow step begins only after the earlier result that it gets as its argument was saved.
+        """Check that the argument of a workflow step was saved before the step begins.
+
+        The argument is the result of an earlier step.
 
         Args:
             name: the name of the step that begins.
-            number: the step's argument, which an earlier step has returned.
+            number: the argument.
         """
         if str(number) not in self._results:
             self._world.fail("order", f"{name} begins with the result {number}, which is not saved")
 
     def effect(self, name: str, key: str, number: int) -> int:
-        """Record and check an attempt at a step with an outside effect. Return the step's attempts so far."""
+        """Record and check one attempt at a workflow step that has a side effect outside the cluster.
+
+        Return how many attempts at the step there have been, including this one.
+
+        Args:
+            key: the step's idempotency key. It must be the same in each attempt, and differ from other steps' keys.
+            number: the step's argument, which an earlier step has returned.
+        """
         world = self._world
         world.note("step", f"{name} has its effect")
         self.argument(name, number)
@@ -110,7 +119,9 @@ class Model:
     def function(self, name: str, *, is_in_race: bool) -> Iterator[None]:
         """Wrap one execution of an outside step: a workflow step that is a plain function, not an actor's method.
 
-        The simulation fails if the step begins again without a reason, while the process that began it before is alive.
+        The simulation fails if the step begins again while the process that last ran it is still alive. The exceptions
+        are that the earlier execution has failed or may have been cancelled, or that its process may have been silent
+        for `patience` seconds.
 
         Args:
             is_in_race: whether the step is part of a race, which may cancel it.
@@ -134,9 +145,9 @@ class Model:
             function.is_running = False
 
     def end_attempt(self, name: str) -> None:
-        """Note that the current simulated process has received the result of the step `name`.
+        """Record that the current simulated process has received the result of the workflow step `name`.
 
-        If another process has run the step's function, count that case in the run's coverage.
+        If a different process has run the step's function, add one to the coverage counter "outcome taken over".
         """
         function = self._functions.get(name)
         if function is not None and function.process is not asyncio.get_running_loop():

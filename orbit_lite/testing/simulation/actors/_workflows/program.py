@@ -169,13 +169,16 @@ class Worker:
         return winner
 
     async def mark(self, name: str, before: int) -> int:
-        """Append a step's name to the state, and return a new number as the step's result."""
+        """A workflow step that appends its `name` to the actor's state, and returns a unique number.
+
+        `before` is the result of an earlier step. The simulation checks that this result is already saved.
+        """
         self._model.argument(name, before)
         self.state.steps.append(name)
         return self._model.new_number()
 
     async def refuse(self, name: str, before: int) -> None:
-        """Append the step's name to the state, as `mark` does, and then raise `Refusal`."""
+        """A workflow step that appends its `name` to the actor's state, and then fails by raising `Refusal`."""
         await self.mark(name, before)
         raise Refusal(name)
 
