@@ -265,6 +265,8 @@ class MemoryNode(ActorAccess):
         functions = [cast(SetupFunction, entry) for entry in actors if is_setup(entry)]
         classes = classes_in(cast(type, entry) for entry in actors if not is_setup(entry))
         await self._start_on_demand()  # first, since the setup functions add to the registry
+        if self._loop is None:  # the node has not started yet, so it has no clock
+            self._enter_loop()
         registry = deployed(self._registry, classes, has_new_setup=bool(functions))
         async with self._restarting:
             await self._stop()
