@@ -50,8 +50,8 @@ SHARD_METADATA = "orbit-shard"
 def addressed_to(shard: NodeId) -> dict[str, str] | None:
     """Return the gRPC metadata that makes a node forward a request to `shard`, one of the node's processes.
 
-    Use it for requests that name no actor, from which the node could tell the shard. Return None for shard 0, which
-    needs no such metadata.
+    A node normally chooses the shard by the actor that a request names. So use this metadata for requests that name no
+    actor. Return None for shard 0, which needs no such metadata.
     """
     index = split_shard(shard)[1]
     return {SHARD_METADATA: str(index)} if index else None

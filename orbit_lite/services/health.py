@@ -78,7 +78,10 @@ class HealthState:
         return self._statuses.get(service)
 
     def set(self, service: str, status: ServingStatus) -> None:
-        """Set a status and tell the watchers of this name. While the process drains, SERVING counts as NOT_SERVING."""
+        """Set the health status of `service`. If the status has changed, notify the service's watchers.
+
+        After a call of `drain`, SERVING is stored as NOT_SERVING.
+        """
         if self._is_draining and status is ServingStatus.SERVING:
             status = ServingStatus.NOT_SERVING
         if self._statuses.get(service) is status:
@@ -184,7 +187,7 @@ class HealthWatch:
         self.close()
 
     def close(self) -> None:
-        """Stop watching."""
+        """Unsubscribe this watch, so that it gets no further changes of the service's health status."""
         self._state._watches.discard(self)  # the two classes belong together
 
 
@@ -199,11 +202,11 @@ class OrbitHealthService(ClosingService, shared.HealthServiceBase):
         self.state = HealthState() if state is None else state
 
     def set_serving_status(self, status: ServingStatus) -> None:
-        """Set the overall status, as Orbit-RS's method of this name does."""
+        """Set the health status of the whole process, as Orbit-RS's method of this name does."""
         self.state.set("", status)
 
     async def check(self, health_check_request: shared.HealthCheckRequest) -> shared.HealthCheckResponse:
-        """Return the status; SERVICE_UNKNOWN for a name that was never set."""
+        """Return the health status of the requested service, or SERVICE_UNKNOWN if it was never given one."""
         return _orbit_response(self.state.get(self._name(health_check_request)))
 
     async def watch(
@@ -228,7 +231,7 @@ class GrpcHealthService(ClosingService, v1.HealthBase):
         self.state = HealthState() if state is None else state
 
     async def check(self, health_check_request: v1.HealthCheckRequest) -> v1.HealthCheckResponse:
-        """Return the status. Raises NotFound for a name that was never set."""
+        """Return the health status of the requested service. Raises NotFound if that service was never given one."""
         service = health_check_request.service
         status = self.state.get(service)
         if status is None:
@@ -236,7 +239,7 @@ class GrpcHealthService(ClosingService, v1.HealthBase):
         return _grpc_response(status)
 
     async def list(self, health_list_request: v1.HealthListRequest) -> v1.HealthListResponse:
-        """Return all names with their statuses. Raises ResourceExhausted when there are too many for one answer."""
+        """Return the health status of every service, by name. Raises ResourceExhausted above `LIST_LIMIT` services."""
         statuses = self.state.statuses
         if len(statuses) > LIST_LIMIT:
             raise ResourceExhausted(f"{len(statuses)} services are more than the {LIST_LIMIT} that List answers with")
@@ -253,7 +256,10 @@ class GrpcHealthService(ClosingService, v1.HealthBase):
 
 
 def _connection() -> Hashable:
-    """Return the current caller's network address, which identifies its connection. A Unix socket gives none."""
+    """Return the current caller's network address, which identifies its connection.
+
+    A caller on a Unix socket has no such address.
+    """
     call = current_call()
     return call.peer.addr() if call is not None else None
 

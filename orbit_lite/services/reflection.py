@@ -133,8 +133,8 @@ def _failure(proto: Any, code: Status, message: str) -> dict[str, Any]:
 
 
 class _ReflectionV1(_Reflection, v1.ServerReflectionBase):
-    """`grpc.reflection.v1.ServerReflection`."""
+    """Serves the current version of gRPC's reflection protocol, `grpc.reflection.v1.ServerReflection`."""
 
 
 class _ReflectionV1Alpha(_Reflection, v1alpha.ServerReflectionBase):
-    """`grpc.reflection.v1alpha.ServerReflection`."""
+    """Serves the older version of gRPC's reflection protocol, `grpc.reflection.v1alpha.ServerReflection`."""

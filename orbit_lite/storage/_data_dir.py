@@ -61,7 +61,10 @@ def kept_name(folder: Path) -> KeptName | None:
 
 
 def keep_name(folder: Path, kept: KeptName) -> None:
-    """Save the node's identity in its folder. Only the process that has the store open may do so. Raises IoError."""
+    """Save a node's id, and whether the node is a cluster member, in its data folder. Raises IoError.
+
+    Only the process that has the node's Raft store open may call this.
+    """
     if kept_name(folder) == kept:
         return
     name = f"{kept.node_id.namespace}:{kept.node_id.key}"

@@ -48,7 +48,7 @@ class StoreReport:
 
     @property
     def undecided(self) -> range:
-        """Indices of entries that the store does not know to be committed."""
+        """The indices of the stored log entries that are not known to be committed."""
         covered = 0 if self.snapshot is None else self.snapshot.index
         return range(max(covered, min(self.hard_state.commit, self.last_index)) + 1, self.last_index + 1)
 

@@ -31,7 +31,7 @@ _PIECE: Final = (int, int, bytes, bytes)
 
 @dataclass
 class SalvagedLog:
-    """What could be read from a possibly damaged Raft log.
+    """The parts of a possibly damaged Raft log that could still be read.
 
     Attributes:
         store_id: The id of the store, or None if it is unknown.
@@ -39,8 +39,8 @@ class SalvagedLog:
         last: The last index that is known to have been written.
         committed: The last index that is known to be committed. If the cluster has only one voter, that is `last`.
         snapshot_index: The last index that the snapshot covers; 0 without a readable snapshot.
-        needed: For each state machine that keeps its state in a separate file (a `LargeStateMachine`), the index of its
-            last log entry that the snapshot covers.
+        needed: Maps the name of each `LargeStateMachine` (a state machine with its own file) to a log index. That is
+            the index of the machine's last entry within the snapshot.
         problem: Why writes after `last` may be missing; empty if none are.
     """
 

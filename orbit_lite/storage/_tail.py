@@ -53,9 +53,10 @@ def read_tail(path: Path, state: bytes) -> tuple[bytes, list[EntryRow]]:
 
 
 def unchecked_writes(path: Path) -> Iterator[tuple[bytes, list[EntryRow]]]:
-    """Search the whole tail file for writes, and yield the encoded state and the log entries of each write found.
+    """Yield every write that can be found in a Raft store's tail file, the file for its most recent writes.
 
-    No checksum is verified, so the results may include outdated or damaged writes. Raises OSError.
+    Each item is the store's encoded state after the write, and the write's log entries. No checksum is verified, so the
+    results may include outdated or damaged writes. Raises OSError.
     """
     content = path.read_bytes() if path.exists() else b""
     for at in range(0, len(content) - _HEAD.size, _BLOCK):

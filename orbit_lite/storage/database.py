@@ -368,7 +368,10 @@ class Database:
         self.state, self._digest = state, digest
 
     def check(self) -> None:
-        """Raise StoreFailed when the store is closed, or when a write failed and `state` may differ from the disk."""
+        """Raise StoreFailed if the store is closed, or if an earlier write has failed.
+
+        After a failed write, the attribute `state` may differ from what is on the disk.
+        """
         if self._is_closed:
             raise StoreFailed(f"{self.folder}: the store was closed")
         if self._failure is not None:
@@ -509,7 +512,7 @@ class Database:
                 self._lock.release()
 
     def close_files(self) -> None:
-        """Finish the last write and close the files, as `close` does, but keep the directory locked."""
+        """Close the store's files as `close` does, after finishing the last write, but keep the directory locked."""
         with self.lock:
             try:
                 if self.is_usable:

@@ -65,18 +65,21 @@ class Mark:
 
     @property
     def number(self) -> int | None:
-        """The highest write number in the file's intact records; None if both are damaged."""
+        """The number of the store's last write, according to this file.
+
+        The file has two records, and the higher number among the intact ones counts. None if both are damaged.
+        """
         return max((record[0] for record in self.records if record is not None), default=None)
 
     @property
     def store_id(self) -> bytes | None:
-        """The id of the store to which the high-water mark belongs; None if both records are damaged."""
+        """The id of the Raft store to which this file belongs; None if both of the file's two records are damaged."""
         return next((record[1] for record in self.records if record is not None), None)
 
     def note(self, number: int, store_id: bytes, checksum: bytes) -> None:
-        """Advance the high-water mark to a write that is durable in the database. Call `sync` next.
+        """Record the write `number` in the high-water mark file. That write must already be durable in the database.
 
-        After an OSError the old high-water mark may remain.
+        Call `sync` next, to make the record durable. After an OSError, the file may still show the previous write.
         """
         record, slot = _dump(number, store_id, checksum), number % 2
         os.lseek(self._descriptor, slot * _BLOCK, os.SEEK_SET)
@@ -93,7 +96,9 @@ class Mark:
 
 
 def problem_with(mark: Mark, number: int, store_id: bytes, checksum: bytes) -> str | None:
-    """Compare a database's last write with the high-water mark.
+    """Check that a Raft store's database has lost no writes, by comparing its last write with the high-water mark.
+
+    The high-water mark is a separate file that records the number of the store's last write.
 
     Returns:
         Why the database cannot be trusted, or None if it has every acknowledged write.

@@ -127,8 +127,9 @@ class SqliteLogStore:
     def _begin_incarnation(self) -> None:
         """Durably add one to the count of how often the store was opened. Each opening is called an incarnation.
 
-        Peers remember the count, so that they notice if the node is later started from an outdated copy of the store.
-        Such a copy lacks this increase, so opening it gives a count no higher than the one that the peers remember.
+        The count lets peers notice if the node is later started from an outdated copy of the store. Peers remember the
+        count, and expect a higher one after each restart. A copy from before this opening lacks this increase, so it
+        gives a count that is no higher than the remembered one.
         """
         if (before := self._database.state.lives) is None:
             return

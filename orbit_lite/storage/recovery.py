@@ -116,8 +116,9 @@ def recover_store(
 ) -> RecoveryReport:
     """Turn a Raft store into the beginning of a new cluster with one voter; see `recover_unsafe`.
 
-    The new cluster needs a new id, to keep out the old cluster's nodes. This function checks that only if `commands` is
-    None. A caller that passes a sequence, even an empty one, must have checked the id itself.
+    The cluster id in `configuration` must differ from the old one, to keep out the old cluster's nodes. If `commands`
+    is None, this function checks that the id differs. Otherwise the caller must have checked it, even if `commands` is
+    empty.
 
     Args:
         commands: Commands to append to the log as the new cluster's first entries, or None.

@@ -15,12 +15,12 @@ __all__ = ["begun_anew", "last_term", "latest_configuration", "with_credible_ter
 
 
 def last_term(snapshot: SnapshotMeta | None, entries: Iterable[LogEntry]) -> int:
-    """Return the term of the last entry, or 0 if there was none."""
+    """Return the term of a log's last entry, even if `snapshot` has replaced that entry. An empty log gives 0."""
     return max([0 if snapshot is None else snapshot.term, *(entry.term for entry in entries)])
 
 
 def latest_configuration(snapshot: SnapshotMeta | None, entries: Iterable[LogEntry]) -> Configuration | None:
-    """Return the configuration in force after the entries, or None if none is known."""
+    """Return the cluster's latest membership, from `entries` or else from `snapshot`; None if neither has one."""
     latest = None if snapshot is None else snapshot.configuration
     for entry in entries:
         latest = configuration_of(entry) or latest

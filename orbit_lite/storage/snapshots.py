@@ -19,7 +19,7 @@ PIECE_BYTES: Final = 256 * 1024  # the default size of the chunks that a leader 
 
 
 def add(connection: sqlite3.Connection, number: int, at: int, data: bytes) -> int:
-    """Store these bytes from position `at` of the snapshot on, and return the position after the last one."""
+    """Store `data` as part of the snapshot `number`, at the byte offset `at`. Return the offset just after `data`."""
     for begin in range(0, len(data), PIECE_BYTES):
         piece = data[begin : begin + PIECE_BYTES]
         connection.execute("INSERT INTO pieces VALUES (?, ?, ?, ?)", (number, at, piece, _checksum(at, piece)))

@@ -88,7 +88,10 @@ class _Relay(logging.Handler):
 
 
 def _is_written_by_other(record: logging.LogRecord, node_handler: logging.Handler) -> bool:
-    """Return whether a handler of the application surely writes an event to stdout or stderr."""
+    """Return whether a logging handler other than `node_handler` is certain to write `record` to stdout or stderr.
+
+    A handler with filters does not count, because a filter might drop the record.
+    """
     return any(
         handler is not node_handler and _is_console(handler) and record.levelno >= handler.level and not handler.filters
         for _, handler in handlers_of(record.name)

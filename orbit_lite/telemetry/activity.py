@@ -42,7 +42,7 @@ class ActiveSecond:
 
 @dataclass(frozen=True, slots=True)
 class ActiveMethod:
-    """The calls of one method in the last minute.
+    """Statistics of the calls to one actor method in the last minute.
 
     Attributes:
         problem: the most frequent kind of error among the failed calls.
@@ -91,7 +91,11 @@ class Activity:
         self._noted = 0
 
     def note(self, at: int, samples: Iterable[Sample]) -> None:
-        """Record the calls of the second that ends at the Unix time `at`, from the current samples of the metrics."""
+        """Record the statistics of the actor calls in the second that ends at the Unix time `at`.
+
+        `samples` are the current values of the node's metrics. The second's statistics are the difference between these
+        values and the previous ones.
+        """
         before, self._counts = self._counts, dict(self._count(samples))
         methods = self._since(before)
         latencies = together(method.latencies for method in methods)

@@ -57,9 +57,10 @@ class _Reader:
         self._loop = asyncio.get_running_loop()
 
     def metrics(self, timeout: float = _PATIENCE) -> list[Any]:
-        """Return all metrics except those of the process, which prometheus-client and OpenTelemetry report anyway.
+        """Return the metrics of the node or connection pool, without the metrics about the operating system's process.
 
-        Raises TimeoutError if the event loop does not answer in time.
+        prometheus-client and OpenTelemetry report on the process themselves. The metrics are read in the event loop of
+        the node or pool. Raises TimeoutError if that loop does not answer within `timeout` seconds.
         """
         if self._loop.is_closed():
             return []
@@ -90,7 +91,7 @@ class PrometheusCollector:
         return ()
 
     def collect(self) -> Iterable[Any]:
-        """Return each metric with all its series."""
+        """Return the node's current metrics as prometheus-client's metric families. The registry calls this."""
         return self._reader.metrics()
 
     def _metric(self, name: str, samples: list[Sample]) -> Any:

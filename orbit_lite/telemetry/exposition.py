@@ -83,7 +83,10 @@ def series(sample: Sample) -> Iterator[tuple[str, Mapping[str, str], float]]:
 
 
 def _number(value: float) -> str:
-    """Return a number as both formats write it. OpenMetrics requires `1.0` for the bound of a bucket, not `1`."""
+    """Format a number for both Prometheus' text format and OpenMetrics.
+
+    A float keeps its decimal point, because OpenMetrics requires `1.0`, not `1`, for the bound of a histogram's bucket.
+    """
     if isinstance(value, int):
         return str(int(value))  # a bool becomes 0 or 1
     return repr(value).replace("inf", "+Inf").replace("-+", "-").replace("nan", "NaN")

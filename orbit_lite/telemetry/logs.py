@@ -198,7 +198,7 @@ class TextFormatter(logging.Formatter):
         self._for_people = for_people
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return the event, without a line break at its end."""
+        """Format a log record as text, without a line break at the end."""
         parts = [_moment(record), f"{record.levelname:<7}", quote(record.name), text_of(record)]
         parts += [f"{name}={_bare(value)}" for name, value in _fields(record)]
         error = record.exc_info[1] if record.exc_info else None
@@ -225,7 +225,7 @@ class JsonFormatter(logging.Formatter):
     """One JSON object: ts, level, logger, msg, the fields, and traceback if there is an exception."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return one line, without a line break at its end."""
+        """Format a log record as one line of JSON, without a line break at the end."""
         event: dict[str, object] = {
             "ts": _moment(record),
             "level": record.levelname.lower(),
@@ -243,7 +243,7 @@ class _PlainFormatter(logging.Formatter):
     """Formats a log record as its level, logger and message, with any traceback on the lines below."""
 
     def format(self, record: logging.LogRecord) -> str:
-        """Return one or more lines, without a line break at the end."""
+        """Format a log record as one line, followed by its traceback if it has one. No line break ends the text."""
         text = f"{record.levelname} {quote(record.name)}: {text_of(record)}"
         if record.exc_info and record.exc_info[1] is not None:
             text += "\n" + _traceback(record, record.exc_info[1])
@@ -296,7 +296,7 @@ class RepeatFilter(logging.Filter):
         self._over: list[_Run] = []
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Return whether the record may be written."""
+        """Count a log record, and return whether it may be written. Return False if it repeats too often."""
         if record.levelno <= logging.DEBUG:
             return True
         now = self._clock()
@@ -311,7 +311,13 @@ class RepeatFilter(logging.Filter):
         return run.count <= self._burst
 
     def due(self, *, everything: bool = False) -> list[logging.LogRecord]:
-        """Return the summaries of the windows that have ended, or of all windows. Each is returned once."""
+        """Return log records that say how many repeats were suppressed in the time windows that have ended.
+
+        Each such summary is returned only once.
+
+        Args:
+            everything: whether to end and summarize the windows that are still open, too.
+        """
         self._retire(self._clock())
         if everything:
             self._over += self._runs.values()
@@ -332,7 +338,10 @@ class RepeatFilter(logging.Filter):
 
 
 def _origin(record: logging.LogRecord) -> tuple[object, ...]:
-    """Return the class of a record's error and the line that raised it, or an empty tuple without an error."""
+    """Return the class of a log record's exception, and the file and line at which the exception was raised.
+
+    Return an empty tuple if the record has no exception.
+    """
     error = record.exc_info[1] if record.exc_info else None
     if error is None:
         return ()
@@ -370,7 +379,7 @@ class _Handler(logging.StreamHandler[TextIO]):
         return passes
 
     def close(self) -> None:
-        """Write the last summaries; the stream stays open."""
+        """Close the handler, after writing the pending summaries of suppressed log records. The stream stays open."""
         with self.lock:
             self._sum_up(everything=True)
         super().close()

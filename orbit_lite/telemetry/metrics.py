@@ -115,7 +115,7 @@ class Histogram:
         new.clear()
 
     def dump(self) -> HistogramData:
-        """Return the histogram as plain data, for `load` in another shard."""
+        """Return the histogram as plain data, from which `load` rebuilds it in another process of the node."""
         counts = {bucket: count for bucket, count in enumerate(self.counts) if count}
         return _ALL_BUCKETS.index(self._buckets), self._total, self._largest, counts
 
@@ -167,7 +167,7 @@ class Histogram:
 
     @property
     def largest(self) -> float:
-        """The largest number, or 0 if empty."""
+        """The largest number that was recorded, or 0 if the histogram is empty."""
         return self._largest if self.counts else 0.0
 
     def percentile(self, percent: float) -> float:
@@ -260,7 +260,7 @@ class MethodStats:
 
     @property
     def calls(self) -> int:
-        """The number of calls."""
+        """The number of calls to this method, including the calls that failed."""
         return self.latency.count + self.errors
 
     @property

@@ -79,7 +79,7 @@ class Recorder(Listener):
         logging.getLogger("orbit_lite").addHandler(self)
 
     def close(self) -> None:
-        """Stop recording log lines. The events stay."""
+        """Stop recording log lines. The events that are already recorded can still be read."""
         logging.getLogger("orbit_lite").removeHandler(self)
         super().close()
 

@@ -29,7 +29,10 @@ _api: Any = None
 
 
 def start() -> Any:
-    """Load opentelemetry-api and return its modules. Raises ConfigurationError if it is not installed."""
+    """Import opentelemetry-api, and return a namespace with its modules and with this library's tracer.
+
+    Raises ConfigurationError if that package is not installed.
+    """
     global _api  # noqa: PLW0603  (as opentelemetry-api itself, which has one provider for the process)
     if _api is None:
         try:
@@ -120,7 +123,7 @@ def moment() -> Moment | None:
 
 
 def step(name: str) -> AbstractContextManager[Any]:
-    """Run the block in a span if the current call is traced, else just run it."""
+    """Return a context manager that runs its block in a new span called `name`. Outside a trace, it does nothing."""
     return _NOTHING if moment() is None else span(name)
 
 

@@ -84,7 +84,10 @@ class OnLoop(LoopThread):
         self._find = find
 
     def ready(self) -> asyncio.AbstractEventLoop:
-        """Return the event loop for the next call: the test's loop if there is one, or else the private loop."""
+        """Return the event loop in which the BlockingClient's next call should run.
+
+        That is the test's loop if there is one, or else this object's private loop.
+        """
         refuse_coroutines(self._instead)
         return super().ready() if self.is_closed or (loop := self._find()) is None else loop
 

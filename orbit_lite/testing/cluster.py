@@ -160,7 +160,7 @@ class MemoryCluster(ActorAccess):
         return bool(called)
 
     def blocking(self) -> BlockingClient:
-        """Return a BlockingClient for this cluster, to give to synchronous code in place of its own."""
+        """Return a BlockingClient that calls this cluster. Pass it to synchronous code in place of a real client."""
         return blocking_client(self, partial(OnLoop, self._loop_of_test))
 
     def _loop_of_test(self) -> asyncio.AbstractEventLoop:
@@ -313,7 +313,7 @@ class _Client:
     def stream(
         self, reference: AddressableReference, method: str, args: Sequence[Json], *, timeout: float | None = None
     ) -> AsyncGenerator[Json, None]:
-        """Raise NotImplementedError: a `MemoryCluster` has no streams."""
+        """Raise NotImplementedError: a `MemoryCluster` cannot call the streaming methods of actors."""
         raise NotImplementedError("a MemoryCluster has no streams: test them on a MemoryNode")
 
     def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:

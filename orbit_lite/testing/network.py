@@ -84,11 +84,15 @@ class MemoryNetwork:
                 self.cut |= {(inside, outside), (outside, inside)}
 
     def heal(self, links: Iterable[tuple[NodeId, NodeId]] | None = None) -> None:
-        """Restore these links, or all."""
+        """Restore the given links, which are (sender, receiver) pairs that were cut. None restores all links."""
         self.cut -= self.cut.copy() if links is None else set(links)
 
     async def carry(self, source: NodeId, target: NodeId, ask: Callable[[RaftConsensus], Awaitable[_T]]) -> _T:
-        """Send a node's request to another. Raises what the other raises, or a NetworkError."""
+        """Simulate a request from the node `source` to the node `target`, and return the answer.
+
+        The answer is the result of calling `ask` with the target node. Errors from `ask` propagate. Raises a
+        NetworkError if the request or its answer does not get through.
+        """
         await asyncio.sleep(self.delay)
         node = self.nodes.get(target)
         if node is None or (source, target) in self.cut:

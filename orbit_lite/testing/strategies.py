@@ -121,7 +121,7 @@ def addressable_references(
 
 
 def namespaced_addressable_references() -> SearchStrategy[model.NamespacedAddressableReference]:
-    """Draw references within a namespace, which may be empty."""
+    """Draw references to actors, each with a namespace. The namespace may be the empty string."""
     return st.builds(model.NamespacedAddressableReference, st.text(max_size=10), addressable_references())
 
 
@@ -231,7 +231,10 @@ def targets() -> SearchStrategy[model.Target]:
 
 
 def messages(*, content: SearchStrategy[model.Content] | None = None) -> SearchStrategy[model.Message]:
-    """Draw messages with any or the given content, with and without source and target."""
+    """Draw the messages of an actor stream, with and without a source and a target.
+
+    Their content comes from the strategy `content`, or is arbitrary.
+    """
     content = contents() if content is None else content
     return st.builds(model.Message, _int64, content, st.none() | node_ids(), st.none() | targets(), _int64)
 
@@ -248,7 +251,7 @@ def transaction_ids() -> SearchStrategy[model.TransactionId]:
 def transaction_operations(
     *, actor: SearchStrategy[model.AddressableReference] | None = None
 ) -> SearchStrategy[model.TransactionOperation]:
-    """Draw operations on any or the given actors."""
+    """Draw operations of a two-phase commit. Their target actors come from the strategy `actor`, or are arbitrary."""
     actor = addressable_references() if actor is None else actor
     return st.builds(model.TransactionOperation, _phrases, actor, _phrases, json_values(), json_values())
 
@@ -309,7 +312,7 @@ def raft_commands() -> SearchStrategy[model.RaftCommand]:
 
 
 def log_entries() -> SearchStrategy[model.LogEntry]:
-    """Draw entries at any index."""
+    """Draw Raft log entries with any term, index and command."""
     return st.builds(model.LogEntry, _uint64, _uint64, raft_commands(), _int64)
 
 

@@ -89,7 +89,7 @@ class _Ended(ConnectionLost):
 
 
 class _Call:
-    """One open invocation."""
+    """An actor call that waits to be sent on a stream, or waits for its answer."""
 
     __slots__ = ("answer", "fields", "is_sent", "message_id", "request")
 
@@ -157,7 +157,7 @@ class InvocationStream:
 
     @property
     def in_flight(self) -> int:
-        """Calls that were sent and have no answer yet."""
+        """The number of calls that were sent and have no answer yet."""
         return len(self._pending) + len(self._large)
 
     @property
@@ -231,10 +231,10 @@ class InvocationStream:
             await stream.close()
 
     async def close(self) -> None:
-        """End the stream and its task; waiting calls fail with ConnectionLost.
+        """End the stream and its background task. Calls that still wait fail with ConnectionLost.
 
-        If no call is open, we let the peer end its side, too, so that it counts the stream as a success. If the peer
-        takes too long, or calls are open, we reset the stream.
+        If no call is unanswered, this method gives the peer a moment to end its side of the stream, too. The peer then
+        counts the stream as a success. If the peer takes too long, or calls are unanswered, the stream is reset.
         """
         is_idle = self._is_open and not self._is_closed and not self._pending
         self._refuse_calls()

@@ -37,13 +37,13 @@ _POLL = 0.02
 
 @dataclass(eq=False, repr=False)
 class Joining:
-    """Asks to join the cluster, again and again, until the leader has confirmed this node's name and address.
+    """Keeps asking other nodes to let this node join the cluster, until the leader confirms its name and address.
 
     Attributes:
-        contacts: addresses to ask, besides those of the members that this node's Raft store lists.
+        contacts: the addresses of nodes to ask. The members in this node's Raft store are asked, too.
         settled: called in a thread once this node is a member.
-        founding: the founding id that a contact has reported. This id distinguishes the cluster from other clusters
-            with the same name.
+        founding: the cluster's founding id, as another node has reported it. This id distinguishes the cluster from
+            other clusters with the same name.
         on_founding: called whenever `founding` has changed.
     """
 
@@ -109,7 +109,10 @@ class Joining:
         consensus.waits = ""
 
     async def _try(self, address: str) -> str:
-        """Ask to join once. Return "" if the join is confirmed, else the reason why not. Raises JoinRefused."""
+        """Make one attempt to join the cluster as the member at `address`, which is this node's own address.
+
+        Return "" if the join is confirmed, or else the reason why it is not. Raises JoinRefused.
+        """
         consensus = self.consensus
         store = store_name(consensus.store.store_id, consensus.store.life)
         claim = Claim(consensus.cluster_id, consensus.node_id, store, consensus.founding, self._was_member, address)
@@ -127,11 +130,14 @@ class Joining:
         return ""
 
     async def _ask_all(self, claim: Claim, *, as_leader: bool) -> str:
-        """Ask each contact in turn to let this node join, the leader first, until a contact confirms the request.
+        """Ask other nodes (contacts) in turn to let this node join, until one confirms. The leader is asked first.
 
-        A contact may believe that this node is the leader. That contact only checks this node's address, and leaves it
-        to this node to record the address in the log. Only a leader can do that. So the contact's confirmation counts
-        only if `as_leader` is true, which means that this node does lead.
+        A contact may believe that this node is the leader. Such a contact only checks this node's address, and expects
+        this node to record the address in the log. But only a real leader can append to the log. So the confirmation of
+        such a contact counts only if `as_leader` is true.
+
+        Args:
+            as_leader: whether this node really is the leader.
 
         Returns:
             "" if the request is confirmed, or else the reasons why it is not.
@@ -184,7 +190,11 @@ class Joining:
         return "; ".join(hopes) or "no other node is known"
 
     async def _ask(self, contact: str, claim: Claim) -> Verdict | None:
-        """Ask the node at an address. Return None if that is this node itself. Raises JoinRefused, OrbitError."""
+        """Ask the node at the address `contact` to let this node join the cluster, and return its answer.
+
+        Return None if the contact turns out to be this node itself. Raises JoinRefused if the contact refuses this node
+        permanently, and another OrbitError if the request fails.
+        """
         try:
             if self._is_newcomer:  # it knows no node yet, and would refuse the leader that adds it
                 said = await who_is_at(self.transport.pool, contact)
@@ -205,7 +215,7 @@ class Joining:
         return not self.consensus.core.configuration.members
 
     def _addresses(self) -> list[str]:
-        """Return the addresses to ask, the leader's first."""
+        """Return the addresses to which this node may send its request to join, with the leader's address first."""
         consensus, known = self.consensus, self.transport.addresses()
         leader = consensus.get_leader()
         members = [member.address for member in consensus.core.configuration.members]

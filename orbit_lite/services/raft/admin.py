@@ -238,7 +238,7 @@ class RaftAdminClient:
         self._stub = lite.RaftAdminStub(channel)
 
     async def status(self, *, timeout: float | None = None) -> RaftReport:
-        """Return the current state of the node's consensus."""
+        """Ask the node for a report on its current Raft state, and return the report."""
         answer = await self._stub.get_raft_status(lite.GetRaftStatusRequest(), timeout=timeout)
         return _ReportConverter.from_proto(answer)
 

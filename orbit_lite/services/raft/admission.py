@@ -89,7 +89,10 @@ class _VerdictConverter(Converter[Verdict, lite.JoinResponse]):
 
 
 class JoinHandler:
-    """Answers the requests of nodes that want to join the cluster. Every member answers, but only the leader adds."""
+    """Answers the requests of nodes that want to join the cluster.
+
+    Every member answers such requests, but only the leader adds the new node to the cluster.
+    """
 
     def __init__(self, consensus: RaftConsensus, transport: GrpcRaftTransport) -> None:
         self._consensus = consensus
@@ -130,9 +133,9 @@ class JoinHandler:
             self._busy.discard(request)
 
     async def add(self, node_id: NodeId, address: str, *, learner: bool = False) -> None:
-        """Add a node that an operator names, if that node answers at the address. A second call has no effect.
+        """Add a node to the cluster at an operator's request, after checking that the node answers at `address`.
 
-        Raises NotLeader, ChangeRefused, ClusterMismatch, WipedNode.
+        Adding the same node again has no effect. Raises NotLeader, ChangeRefused, ClusterMismatch, WipedNode.
         """
         consensus, address = self._consensus, Endpoint.parse(address).url
         if not consensus.is_leader():

@@ -95,10 +95,10 @@ class _Gate:
         """Check the caller's identity, and return its node id. Return None if identities are not required.
 
         Args:
-            claimed: the sender that the caller's message names, if any.
+            claimed: the node id that the caller's request gives as its sender, or None. It must be the caller's id.
 
         Raises:
-            OrbitError: ClusterMismatch, WipedNode, or what `RaftConsensus.meet` raises.
+            OrbitError: ClusterMismatch, WipedNode, or an error from `RaftConsensus.meet`.
         """
         if not self._require_identity:
             return None

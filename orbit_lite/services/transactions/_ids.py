@@ -41,10 +41,11 @@ class Ids:
     async def committed(self, transactions: Transactions) -> str | None:
         """Look up whether this caller's transaction has already committed. Return its saved id if so, or else None.
 
+        A caller with limited rights commits under ids that are derived from the id it has chosen, not under the chosen
+        id itself. So a transaction that has committed under the chosen id may belong to a caller with other rights.
+
         Raises:
-            AuthenticationError: the caller's rights are limited, so its transactions are saved under derived ids. But a
-                transaction has committed under the very id that the caller has chosen. That transaction may belong to a
-                caller with other rights.
+            AuthenticationError: the caller's rights are limited, and a transaction has committed under the chosen id.
             OrbitError: the lookup has failed.
         """
         for id in (self.own, self.saved[0]) if self.own else ():

@@ -59,10 +59,10 @@ def _unpack(packed: bytes, count: int) -> list[KeyKind]:
 
 
 class KindReader:
-    """Restores the kinds (string, integer, ...) of the actor keys in received requests.
+    """Converts the actor keys in received requests from text back to their original kinds (string, integer, ...).
 
     Args:
-        declared: returns the kind of key that an actor type declares, or None.
+        declared: takes the name of an actor type. Returns the kind of key that the type declares, or None.
     """
 
     def __init__(self, declared: Callable[[str], KeyKind | None]) -> None:

@@ -9,7 +9,7 @@ from orbit_proto.orbit import lite
 
 
 async def ask_to_nest(stub: lite.TransactionsStub, request: lite.NestRequest) -> Outcome:
-    """Send a coordinator the beginning or the end of a nested transaction. Raises OrbitError."""
+    """Tell the coordinator of a transaction that a nested transaction begins or ends in it. Raises OrbitError."""
     try:
         return OutcomeConverter.from_proto(await stub.nest(request))
     except OrbitError as error:

@@ -73,19 +73,20 @@ class _Client:
             raise OverloadedError(f"{_MOST_RUNS} transactions of the client go on")
 
     def forbid(self, number: int) -> None:
-        """Make sure that the transaction attempt with this number is refused if the client asks to begin it.
+        """Record the attempt `number` as ended, so that a later request to begin that transaction attempt is refused.
 
-        This is needed when the client's request to end the attempt has arrived before its request to begin it.
+        This is needed when the client's request to end the attempt has overtaken its request to begin it.
         """
         self._undone[number] = None
         if len(self._undone) > _MOST_RUNS:
             del self._undone[next(iter(self._undone))]
 
     def keep(self, number: int, timeout: float | None) -> None:
-        """Extend the time after which the transaction attempt `number` is rolled back for being idle.
+        """Postpone the deadline at which the transaction attempt `number` is rolled back for being idle.
 
-        `timeout` is the time limit of a call within the attempt. The idle time is counted only from the end of that
-        limit.
+        Args:
+            timeout: the time limit of the call that the client now makes within the attempt, if any. The attempt begins
+                to count as idle only once this limit has passed.
         """
         end = asyncio.get_running_loop().time() + min(timeout or 0.0, ANSWERS_KEPT) + _SILENCE
         self._ends[number] = max(end, self._ends.get(number, 0.0))
@@ -152,7 +153,7 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             self._let_go(client)
 
     async def _wait_drained(self, timeout: float) -> None:
-        """After `drain`, wait until the clients' open attempts have ended, for `timeout` seconds at most."""
+        """Wait at most `timeout` seconds until no client has an open transaction attempt. Call `drain` first."""
         if self._clients:
             await asyncio.wait([client.may_leave for client in self._clients.values()], timeout=timeout)
 
@@ -301,7 +302,10 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
             return OutcomeConverter.to_proto(outcome)
 
     async def _end(self, client: _Client, number: int) -> None:
-        """Forget an attempt, and roll it back if it is still open."""
+        """End the client's transaction attempt `number`: stop tracking it, and roll it back if it is still open.
+
+        If the attempt is unknown, the request to begin it may still be on its way. That request will then be refused.
+        """
         if (run := client.runs.pop(number, None)) is None:  # its first request may still be on its way
             client.forbid(number)
         else:
@@ -336,7 +340,10 @@ class TransactionsService(ClosingService, lite.TransactionsBase):
         return lite.RollBackResponse()
 
     async def settle(self, settle_request: lite.SettleRequest) -> lite.TransactionOutcome:
-        """Return how a transaction ended."""
+        """Return the outcome of the transaction with the requested id, and abort its attempts that are still running.
+
+        If the request sets `is_final`, later attempts of an uncommitted transaction cannot commit either.
+        """
         state = fields(settle_request)
         settle = self._transactions.outcome if flag(state, "is_final") else self._transactions.settle
         ids = Ids(text(state, "id", MAX_ID), *self._caller())

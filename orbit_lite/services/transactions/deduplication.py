@@ -47,7 +47,7 @@ class DeduplicationWindow:
 
     @property
     def tasks(self) -> list[asyncio.Task[None]]:
-        """The handlers that are running."""
+        """The tasks that are handling a message at the moment."""
         return list(self._running.values())
 
     async def once(self, key: Hashable, handle: Callable[[], Awaitable[None]]) -> None:

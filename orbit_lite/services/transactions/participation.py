@@ -56,7 +56,7 @@ _PATIENCE = 2.0
 
 
 class TransactionPeerService(lite.TransactionPeerBase):
-    """Dispatches requests from other nodes to the actors and the transactions of this one."""
+    """The gRPC service through which other nodes reach this node's actors and transactions during a transaction."""
 
     def __init__(self, handler: InvocationHandler, transactions: Transactions, circles: DeadlockDetector) -> None:
         self._handler = handler
@@ -103,7 +103,10 @@ class TransactionPeerService(lite.TransactionPeerBase):
         return lite.FinishResponse()
 
     async def follow(self, follow_request: lite.FollowRequest) -> lite.FollowResponse:
-        """Continue a search for a cycle of waiting calls."""
+        """Continue on this node a deadlock search that another node has sent.
+
+        The response has the cycle of calls that wait for each other, if the search finds one.
+        """
         state = fields(follow_request)
         trail = required(state, "trail", TrailConverter.from_proto)
         transaction = optional(state, "transaction", TransactionContextConverter.from_proto)
@@ -115,9 +118,10 @@ class TransactionPeerService(lite.TransactionPeerBase):
 
 
 def _check_reader(call: lite.TransactedCall, answers: Sequence[object]) -> None:
-    """Abort a transaction if the calling node is too old to understand the changes in this node's answer.
+    """Abort a transaction if this node's answer contains changes that the calling node is too old to understand.
 
-    Older releases know no changes of collections and indexes, and would lose such changes. The abort is not retryable.
+    A node of an older release cannot read changes to an actor's collections or indexes, so it would lose them. The
+    TransactionAborted that this function raises is not retryable.
     """
     for held in () if call.reads_rows else answers:
         if isinstance(held, Held) and (change := held.change) is not None and (change.spaces or change.index_keys):
@@ -230,7 +234,10 @@ class TransactionPeers:
         return State(state) if state else None
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:
-        """Continue a deadlock search at a call on another node. Return the cycle of waiting calls, or None."""
+        """Ask the node `node_id` to continue a deadlock search from its actor call `call_id`.
+
+        Return the cycle of calls that wait for each other, or None if the search finds no cycle.
+        """
         return await self._follow(node_id, build(lite.FollowRequest, call_id=call_id), trail)
 
     async def follow_transaction(self, transaction: TransactionContext, trail: Trail) -> Trail | None:
@@ -244,7 +251,10 @@ class TransactionPeers:
         return optional(fields(reply), "circle", TrailConverter.from_proto)
 
     async def roll_back(self, home: NodeId, attempt: TransactionContext) -> bool:
-        """Release the locks of a transaction's attempt on the node `home`. Return False if they were already lost."""
+        """Ask the node `home` to release the locks that a transaction's attempt holds on that node's actors.
+
+        Return False if the attempt had already lost those locks.
+        """
         stub = await self._peer(home)
         reply = await stub.release(TransactionContextConverter.to_proto(attempt), timeout=_PATIENCE)
         return flag(fields(reply), "was_held")

@@ -231,7 +231,7 @@ class GrpcTransactionMessageSender:
         self._pool.start_background_tasks()
 
     async def get_stats(self) -> PoolStats:
-        """Return the state of the connections."""
+        """Return the statistics of the sender's connection pool, such as its numbers of connections and requests."""
         return await self._pool.get_stats()
 
     async def close(self) -> None:

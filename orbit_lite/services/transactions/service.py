@@ -142,7 +142,7 @@ class OrbitTransactionService(TransactionServiceBase):
     async def send_transaction_message(
         self, transaction_message_request: TransactionMessageRequest
     ) -> TransactionMessageResponse:
-        """Handle one message for one actor."""
+        """Pass a two-phase commit message to the handler for its target actor. Reply whether it was accepted."""
         request = transaction_message_request
         state = fields(request)
         sender = NodeIdConverter.from_text(request.sender_node_id, "sender_node_id")
@@ -187,7 +187,10 @@ class OrbitTransactionService(TransactionServiceBase):
     async def get_transaction_status(
         self, transaction_status_request: TransactionStatusRequest
     ) -> TransactionStatusResponse:
-        """Return what a handler here knows about a transaction; `found` is false when none knows it."""
+        """Return a transaction's state and participants, from the first registered handler that knows the transaction.
+
+        If no handler knows it, the response's field `found` is false.
+        """
         bare = required(fields(transaction_status_request), "transaction_id", TransactionIdConverter.from_proto).id
         handlers = [*self._handlers.values(), *([] if self._default is None else [self._default])]
         for handler in {id(handler): handler for handler in handlers}.values():  # once each; not all can be hashed
@@ -207,7 +210,10 @@ class OrbitTransactionService(TransactionServiceBase):
     async def _handle(
         self, target: AddressableReference, message: TransactionMessage, sender: NodeId
     ) -> OrbitError | None:
-        """Handle a message once. Return None if it was accepted, else the reason."""
+        """Pass a two-phase commit message to the handler for `target`. A repeated message may get the earlier answer.
+
+        Return None if the message was accepted, or else the error that says why it was not.
+        """
         handler = self._handlers.get(target.addressable_type, self._default)
         if handler is None:
             return AddressableNotFound(str(target))

@@ -112,8 +112,8 @@ class PatientClient(_Client):
     async def _subscribe(self, topic: Topic) -> AsyncGenerator[Sequence[Update], None]:
         """Subscribe to a topic, and yield batches of its updates.
 
-        The simulation normally jumps over periods in which nothing happens, but not while the test has an unfinished
-        call. The subscription counts as such a call until its first batch arrives.
+        Until its first batch arrives, the subscription counts as an unfinished call of the test. While the test has an
+        unfinished call, the simulation does not skip idle time, as it otherwise would.
         """
         async with aclosing(super()._subscribe(topic)) as attempt:
             with self._opened():

@@ -33,7 +33,7 @@ class SimulatedCluster(ActorAccess):
 
     @property
     def seed(self) -> int:
-        """The number that determines this run."""
+        """The seed from which this simulation run draws its random faults and delays."""
         return self._simulation.world.seed
 
     def _way(self) -> ActorCaller:

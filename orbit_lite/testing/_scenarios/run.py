@@ -116,7 +116,10 @@ class ScenarioSimulation(Cluster):
         return bool(self._members)
 
     def play(self, test: Coroutine[Any, Any, None]) -> None:
-        """Run the test to its end. Raises what it or an invariant raises, or Deadlock."""
+        """Run the coroutine `test` to its end in virtual time. Errors from the test or from an invariant propagate.
+
+        Raises Deadlock if the test hangs.
+        """
         __tracebackhide__ = True
         with quiet(self.world.broken, self.world, (Exception,)), repeatable(self), self._surroundings():
             logging.getLogger("orbit_lite").propagate = True  # pytest shows the tracebacks of the user's methods

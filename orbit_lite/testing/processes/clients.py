@@ -52,7 +52,11 @@ class RecordingClient:
         self._seq = 0
 
     async def do(self, operation: KeyValueOperation) -> bytes | None:
-        """Do an operation. Return its result, or None if it was given up."""
+        """Send an operation to the cluster, record it in `calls`, and return its result.
+
+        Failed requests are retried for a limited time. If none succeeds, return None. A read without a result is not
+        recorded.
+        """
         command = KeyValueWorkload().command(operation)
         if command is None and self._random.random() < FOLLOWER_READS:
             self._target = self._random.randrange(len(self._channels))
@@ -191,7 +195,7 @@ class Load:
             await asyncio.sleep(REST)
 
     def check(self) -> None:
-        """Raise the error of a failed client, if any."""
+        """If one of the background clients has ended with an exception, raise that exception."""
         for task in self._tasks:
             if task.done():
                 task.result()

@@ -125,7 +125,7 @@ class NodeProcess:
         shutil.rmtree(self.folder)
 
     def end(self) -> None:
-        """Ask the process to end, and kill it if it does not."""
+        """Ask the node's process to exit, as SIGTERM does. Kill it if it still runs after `END_GRACE` seconds."""
         if self._child is not None and self.is_running:
             self.resume()
             ask_to_end(self._child)
@@ -150,7 +150,10 @@ class NodeProcess:
     # ------------------------------------------------------------ what it says
 
     async def status(self) -> dict[str, Any] | None:
-        """Return the node's status, see service.py, or None if it does not answer."""
+        """Ask the node for its Raft status, and return it as a dict. Return None if the node does not answer.
+
+        The function `status_of` in service.py defines the dict's keys.
+        """
         reply = await self._ask(STATUS)
         return None if reply is None else json.loads(reply)
 
@@ -278,9 +281,10 @@ class ProcessCluster:
         return found
 
     async def level(self, *, timeout: float = PATIENCE) -> None:
-        """Wait until all nodes have applied the same entries and none has failed. Nobody may write meanwhile.
+        """Wait until all nodes have applied the same log entries, and no node reports a failure.
 
-        Raises ClusterFailed, also when their states differ.
+        No client may write meanwhile. Raises ClusterFailed if the wait takes more than `timeout` seconds, or if the
+        nodes' state machines differ afterwards.
         """
 
         def is_level(statuses: Mapping[str, dict[str, Any]]) -> bool | None:

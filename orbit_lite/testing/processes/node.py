@@ -91,7 +91,10 @@ async def run(options: argparse.Namespace, machine: StateMachine, services: Serv
 
 
 def note(folder: Path, term: int) -> None:
-    """Note a term in which this node led. The note survives the process, but not a crash of the machine."""
+    """Record that this node was the leader in `term`, by appending the term to a file in `folder`.
+
+    The file is not synced, so the record survives the death of the process, but not a crash of the machine.
+    """
     with (folder / LEADERSHIPS).open("ab") as file:
         file.write(b"%d\n" % term)
 

@@ -124,10 +124,10 @@ class _ReportingTransport(_Transport):
 
 
 class _Member:
-    """A Raft node in a simulated process. It is also the node's state machine.
+    """A Raft node in a simulated process. This object also serves as the state machine that the node replicates.
 
     Attributes:
-        apply_seconds: how long each command blocks the process.
+        apply_seconds: for how many seconds applying one command blocks the process.
     """
 
     def __init__(self, node_id: NodeId, founders: list[NodeId], network: Network[_Member], process: Process) -> None:

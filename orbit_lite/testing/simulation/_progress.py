@@ -51,7 +51,7 @@ class ProgressChecks:
     patience: float
 
     def promote_learners(self) -> None:
-        """Give each learner its vote. Raises Violation."""
+        """Promote all Raft learners to voters. Raises Violation if that takes more than `patience` seconds."""
         self.world.wait(self._promote_next, self.patience, rule="promotion")
 
     def join_under_load(self) -> None:

@@ -82,7 +82,10 @@ class Adversary:
         )
 
     def begin(self) -> None:
-        """Start the clients and the attacks."""
+        """Start injecting faults around the leader, and start watching for times at which several nodes claim to lead.
+
+        At such times, the adversary's clients send operations to those nodes.
+        """
         self.world.after(1.0, self._glance)
         self._next()
 
@@ -197,7 +200,7 @@ class Adversary:
         return True
 
     def _old_orders(self, leader: SimulatedNode) -> bool:
-        """Hold back the leader's requests for more than an election timeout, so that another node leads by then."""
+        """Delay the leader's requests for more than an election timeout, so that they arrive after it was replaced."""
         span = self.simulation.raft.election_timeout_max * (1 + 2 * self._random.random())
         held = links([leader.name], [node.name for node in self._others(leader)])
         self.simulation.network.hold(held, span, spread=0.05)
@@ -228,7 +231,7 @@ class _LeadersClient(SimulatedClient):
         self._reads = reads
 
     def begin_at(self, leaders: list[SimulatedNode]) -> None:
-        """Start an operation, unless one is under way."""
+        """Start a read at the oldest of `leaders`, or a write at the newest, unless an operation is under way."""
         if not self._is_waiting:
             self._target = (min if self._reads else max)(leaders, key=lambda node: node.core.term)
             self.begin()

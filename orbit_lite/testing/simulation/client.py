@@ -81,7 +81,7 @@ class SimulatedClient:
         self._target = self.nodes[0]
 
     def begin(self) -> None:
-        """Start the next operation."""
+        """Draw this client's next operation, and send it to a node. Before the time `quiet_until`, postpone that."""
         if self.world.now < self.quiet_until:
             self.world.after(self.quiet_until - self.world.now, self.begin)
             return
@@ -98,7 +98,7 @@ class SimulatedClient:
         self._try()
 
     def _draw(self) -> tuple[Any, bytes | None]:
-        """Return an operation and its command; the command of a read is None."""
+        """Draw a random operation from the workload. Return it with the Raft command to propose, or None for a read."""
         operation = self.workload.draw(self.name, self._number, self._random)
         return operation, self.workload.command(operation)
 
@@ -138,7 +138,14 @@ class SimulatedClient:
     # ---------------------------------------------------------------- what nodes say; called after the way back
 
     def refused(self, attempt: Attempt, leader: NodeId | None, may_have_run: bool) -> None:
-        """Handle a refusal, or a failure after which the operation may have run."""
+        """Schedule a retry of the current operation, because a node has refused or failed `attempt`.
+
+        Do nothing if the attempt belongs to an operation that has already ended.
+
+        Args:
+            leader: the leader that the node has named, if any.
+            may_have_run: whether the operation may take effect despite the failure.
+        """
         if self._is_waiting and attempt.number == self._number:
             self._may_have_run |= may_have_run
             self._choose(None if leader == self._target.node_id else leader)

@@ -23,7 +23,7 @@ __all__ = ["SimulatedDisk", "Write", "checksum"]
 
 
 def checksum(data: bytes) -> str:
-    """Return a checksum for `SnapshotMeta`."""
+    """Return the checksum of a snapshot's bytes, as a `SnapshotMeta` records it."""
     return blake2b(data, digest_size=32).hexdigest()
 
 
@@ -96,7 +96,7 @@ class SimulatedDisk(MemoryLogStore):
         return None
 
     def holds(self, index: int, term: int) -> bool:
-        """Return whether the entry is durable, in the log or in the snapshot."""
+        """Return whether the disk has the log entry with this index and term, or a snapshot that covers the entry."""
         found = self.term_at(index)
         return found == term if found is not None else self.snapshot is not None and index < self.snapshot.index
 

@@ -69,7 +69,7 @@ class Faults:
     # ---------------------------------------------------------------- whom
 
     def _node(self, draw: float) -> SimulatedNode:
-        """Return the leader in four of ten cases, else any node."""
+        """Choose a node by the random number `draw`: the leader in four of ten cases, and otherwise any node."""
         if draw < 0.4 and (leader := self.simulation.leader()) is not None:
             return leader
         return self.nodes[int((draw * 10 % 1) * len(self.nodes))]
@@ -136,7 +136,7 @@ class Faults:
         return self._cut(between([self._node(who).name], self.names), length)
 
     def _one_way_partition(self, who: float, length: float, which: float) -> str:
-        """Cut a node's links in one direction."""
+        """Drop messages in one direction only: all to a node, all from it, or those from it to one other node."""
         one = [self._node(who).name]
         others = self.names if which < 0.8 else [self.names[int(which * 1000) % len(self.nodes)]]
         return self._cut(links(others, one) if 0.4 <= which < 0.8 else links(one, others), length)
@@ -154,7 +154,7 @@ class Faults:
         return f"{node.name}, {times} times for {span:.2f} s"
 
     def isolate(self, node: SimulatedNode, seconds: float) -> None:
-        """Cut all links of a node."""
+        """Cut the network links between `node` and all other nodes, in both directions, for `seconds`."""
         self.network.cut(between([node.name], self.names), seconds)
 
     def _split(self, names: list[str], sides: int, length: float) -> str:
@@ -268,7 +268,7 @@ class Faults:
     def _settled_leader(self) -> SimulatedNode | None:
         """Return the running leader, or None if there is none.
 
-        Also return None from the time when a member loses its store until that member is removed from the cluster.
+        Also return None while a node that has lost its Raft store is still a member of the cluster.
         """
         leader = self.simulation.leader()
         return leader if leader is not None and leader.process.runs and not self.wiped else None

@@ -92,7 +92,10 @@ def _voted(voter: SimulatedNode, candidate: SimulatedNode, term: int) -> bool:
 
 @dataclass(slots=True)
 class _Mirror:
-    """The checker's copy of one node's state: the terms of its log, and what the node last reported."""
+    """What `Invariants` remembers of one Raft node, to compare with the node's later states.
+
+    It has the terms of the node's log entries, and values such as the node's last seen term, vote and role.
+    """
 
     term: int = 0
     vote: NodeId | None = None
@@ -171,7 +174,10 @@ class Invariants:
                     self._fail("no false alarm", node, f"is at {position} and has confirmed {confirmed}")
 
     def handed_out(self, node: SimulatedNode, ready: Ready) -> None:
-        """Check a Ready that the core has returned."""
+        """Check the new log entries in a `Ready`, a batch of output from a node's Raft core.
+
+        They must leave no gap in the log, and replace no applied entry. A leader must replace no entry at all.
+        """
         mirror = self._mirrors[node.node_id]
         if ready.entries:
             first = ready.entries[0].index
@@ -214,7 +220,10 @@ class Invariants:
     def _appended_configuration(
         self, node: SimulatedNode, mirror: _Mirror, entry: LogEntry, command: LiteCommand
     ) -> None:
-        """Check a change of the membership when its leader appends it."""
+        """Check that a leader follows Raft's rules when it appends a change of the cluster's membership.
+
+        The previous change, and an entry of the leader's own term, must be committed. Only one node may change at once.
+        """
         core = node.core
         if core.role is not Role.LEADER or core.term != entry.term:
             return
@@ -252,7 +261,11 @@ class Invariants:
     # ---------------------------------------------------------------- what a node shows
 
     def observe(self, node: SimulatedNode) -> None:
-        """Check a node's term, vote, role, commit index and configuration against their earlier values."""
+        """Check a node's current Raft state against the state that was last observed.
+
+        Its term and commit index must not go back, and its vote must not change within a term. Its membership must be
+        the one in its log. If the node has become leader, or has committed entries as leader, that is checked, too.
+        """
         core, mirror = node.core, self._mirrors[node.node_id]
         term, vote, commit, role = core.term, core.vote, core.commit, core.role
         if term != mirror.term or vote != mirror.vote:
@@ -308,7 +321,7 @@ class Invariants:
             )
 
     def _commits(self, node: SimulatedNode, index: int, term: int) -> None:
-        """Check that a majority holds what a leader has committed."""
+        """Check that a majority of the voters has saved the entry `index`, which the leader `node` has committed."""
         voters = node.core.configuration.voters
         having = [
             peer
@@ -334,7 +347,7 @@ class Invariants:
     # ---------------------------------------------------------------- what leaves a node
 
     def sends(self, node: SimulatedNode, sent: Outgoing) -> None:
-        """Check a request before it is sent."""
+        """Check, before a node sends a Raft request, that it has saved the term and vote that the request relies on."""
         request, stored = sent.request, node.disk.hard_state
         if isinstance(request, AppendEntriesRequest | InstallSnapshotRequest):
             if stored.term != request.term:
@@ -343,7 +356,7 @@ class Invariants:
             self._fail("durable before reply", node, f"asks for votes of term {request.term} before its own is on disk")
 
     def answers(self, node: SimulatedNode, rpc: Rpc, response: Response) -> None:
-        """Check a response before it is sent."""
+        """Check that a Raft response confirms only what is already on the node's disk. Called before it is sent."""
         disk, request = node.disk, rpc.sent.request
         stored = disk.hard_state
         if response.term > stored.term and not isinstance(response, PreVoteResponse):
@@ -371,7 +384,11 @@ class Invariants:
     # ---------------------------------------------------------------- what reaches the state machine
 
     def applied(self, node: SimulatedNode, entry: LogEntry, result: bytes | None) -> None:
-        """Check an entry that was applied."""
+        """Check a log entry that `node` has just applied to its state machine.
+
+        The entry must be committed. All nodes must apply the same entry at its index, and get the same result. A
+        client's command must not take effect twice.
+        """
         index = entry.index
         if index > self.committed[0]:
             self._fail("commit before apply", node, f"applies entry {index}, committed is {self.committed[0]}")
@@ -396,7 +413,7 @@ class Invariants:
             self._fail("snapshot", node, f"has another state after entry {meta.index} than others had")
 
     def restored(self, node: SimulatedNode, meta: SnapshotMeta) -> None:
-        """Check a snapshot that a node restored."""
+        """Check that the snapshot from which `node` has restored its state is one that some node has really taken."""
         if self._snapshots.get(meta.index) != meta:
             self._fail("snapshot", node, f"restores a snapshot up to {meta.index} that nobody made")
 
@@ -408,10 +425,10 @@ class Invariants:
             self._fail("fresh read", node, f"reads at {index}; {attempt.floor} was acknowledged before the read began")
 
     def acknowledged(self, attempt: Attempt, index: int) -> None:
-        """Record an answer to a client.
+        """Record that a client's write was acknowledged, so that later checks can require it to be in the log.
 
         Args:
-            index: the write's log index, or 0 for a read.
+            index: the write's log index. A read passes 0, and is not recorded.
         """
         if index:
             self.acknowledged_index = max(self.acknowledged_index, index)

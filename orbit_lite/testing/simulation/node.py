@@ -204,9 +204,10 @@ class SimulatedNode:
         return False
 
     def knows(self, peer: SimulatedNode) -> bool:
-        """Return whether `peer` still has the Raft store whose id this node has saved for it.
+        """Return whether `peer` still has the same Raft store as before, judging by the store id that this node saved.
 
-        If no id is saved yet, return True. If the peer is a member, also save the id of its store then.
+        If this node has saved no id for the peer yet, return True. In that case, also save the peer's current store id,
+        provided that the peer is a member.
         """
         known = self.disk.peers().get(peer.node_id)
         if known is not None:
@@ -251,7 +252,7 @@ class SimulatedNode:
     # ---------------------------------------------------------------- time
 
     def _arm(self) -> None:
-        """Schedule `_timer` for the core's deadline."""
+        """Schedule a call of `_timer` for the Raft core's next deadline, unless it will run by then anyway."""
         if (due := self.core.next_deadline) < self._timer_at:
             self._timer_at = due
             self.process.call_at(due, self._timer, due)
@@ -345,7 +346,7 @@ class SimulatedNode:
     # ---------------------------------------------------------------- the disk
 
     def _write(self, ready: Ready | None, write: Write) -> None:
-        """Queue a write. Writes run one at a time, in this order."""
+        """Queue a write to the node's simulated disk. Writes run one at a time, first in, first out."""
         self._jobs.append((ready, write))
         if len(self._jobs) == 1:
             self._begin()
@@ -479,7 +480,7 @@ class SimulatedNode:
     # ---------------------------------------------------------------- clients
 
     def serve(self, attempt: Attempt) -> None:
-        """Handle a client's request."""
+        """Handle a client's request: propose its write to Raft, or begin its read. If that fails, refuse it."""
         if not self.is_up:
             self._refuse(attempt, None, may_have_run=False)
             return
@@ -549,7 +550,10 @@ class SimulatedNode:
     # ---------------------------------------------------------------- the operator
 
     def change(self, member: Member | None, node_id: NodeId) -> None:
-        """Ask the core for a change of the membership. Raises as the core does."""
+        """Ask the node's Raft core to make `member` the new membership entry of `node_id`. None removes that node.
+
+        Raises NotLeader or ChangeRefused.
+        """
         self.core.change(member, node_id, self.process.time())
         self.pump()
 

@@ -120,7 +120,7 @@ class Simulation(Driver):
         return max(leaders, key=lambda node: node.core.term, default=None)
 
     def _died(self, node: SimulatedNode) -> None:
-        """Restart the process some time after its death."""
+        """Schedule a restart of `node`, whose process has just died, after a random delay."""
         self.world.after(duration(self._random.random()), self.restart, node, node.incarnation)
 
     def restart(self, node: SimulatedNode, incarnation: int) -> None:

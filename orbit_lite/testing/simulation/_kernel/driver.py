@@ -144,7 +144,7 @@ class Driver(ABC):
         return running(self.world)
 
     def run(self) -> Report:
-        """Run to the end, or to the first broken rule."""
+        """Run the simulation until it ends or a rule that it checks is broken, and return the report."""
         world, rule, problem = self.world, "", ""
         with self._surroundings():
             try:

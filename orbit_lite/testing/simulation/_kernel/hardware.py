@@ -29,5 +29,5 @@ class Hardware:
         self.rate = inf if self.is_ideal else random.choice(_RATES)
 
     def disk_delay(self, host: str) -> float:
-        """Return the seconds that a host's disk adds to each write. They stay the same through restarts."""
+        """Return the seconds that a host's disk adds to each write. The delay stays the same when the host restarts."""
         return 0.0 if self.is_ideal else self._world.stream(f"disk of {host}").choice(_DISK_DELAYS)

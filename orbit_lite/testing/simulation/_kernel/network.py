@@ -267,13 +267,13 @@ class Call:
                 self.on_lost()
 
     def finish(self, result: object) -> None:
-        """End the call for its caller, unless it has ended."""
+        """Hand `result`, an answer or an error, to the caller. Do nothing if the caller already has a result."""
         done, self._done = self._done, None
         if done is not None:
             done(result)
 
     def expire(self) -> None:
-        """End the call without an answer."""
+        """Fail the call with a TimeoutError, unless the caller already has a result."""
         if self._done is not None:
             self.finish(TimeoutError(f"{self.link[1]} does not answer"))
 

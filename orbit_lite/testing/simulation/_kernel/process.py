@@ -194,7 +194,10 @@ class Process(ManualLoop, VirtualTimeLoop):
         return timer
 
     def stop(self) -> None:
-        """Return control to the simulation after the running callback, so that it can act before the next callback."""
+        """Make this process return control to the simulation as soon as its running callback has ended.
+
+        The simulation can then act, for example inject a fault, before the process runs its next callback.
+        """
         self._is_in_turn = False
 
     # ------------------------------------------------------------ turns

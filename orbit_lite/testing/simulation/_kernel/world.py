@@ -60,7 +60,10 @@ class World:
         self._number = 0
 
     def stream(self, name: str) -> Random:
-        """Return a separate random generator for one part of the run."""
+        """Return a new random generator for the part of the simulation called `name`.
+
+        The generator's numbers depend only on `name` and on the run's seed.
+        """
         return Random(f"{self.seed}/{name}")
 
     def at(self, time: float, call: Callable[..., object], *arguments: Any) -> None:
@@ -111,7 +114,7 @@ class World:
             self.sleep(every)
 
     def clean_up(self) -> None:
-        """End the run: free its processes, the latest first."""
+        """Free the simulated processes after the run, by calling the functions in `clean_ups` in reverse order."""
         while self.clean_ups:
             self.clean_ups.pop()()
 

@@ -87,7 +87,10 @@ class Cluster:
         return max(leaders, key=lambda node: node.log.core.term, default=None)
 
     def await_answers(self, seconds: float) -> None:
-        """Let time pass until each actor has run a method. Raises Violation."""
+        """Call all actors, and advance virtual time until each actor has run a call.
+
+        Raises Violation if that takes more than `seconds`.
+        """
         silent = self.unanswered = set(_ACTORS)
         for node in self.nodes.values():
             node.process.post(self._call_all, node)
@@ -101,8 +104,9 @@ class Cluster:
     def _follow(self, node: Node, change: Change) -> None:
         """React to a change that `node` has applied to its copy of the directory.
 
-        If an actor's placement has changed, make the node call that actor at once. If a node's record has changed,
-        check the log entry against the lease rules and count it. That is done only for the first copy that applies it.
+        If the change says where an actor lives, make `node` call that actor at once. If it changes the directory's
+        record of a node, check it against the lease rules, and count it. Every node applies the same change, so only
+        the first node to do so causes the check and the count.
         """
         if isinstance(change, PlacementChange):
             node.process.call_soon(node.call, change.reference)
@@ -137,7 +141,10 @@ class Cluster:
             node.call(actor)
 
     def run(self, node: Node, actor: AddressableReference, activation: Activation) -> None:
-        """Simulate a call of an actor: check that its value in memory is the saved value, and save the next value."""
+        """Simulate a call of an actor, whose state is a counter: increment the counter, and save it.
+
+        The simulation fails if the counter in the actor's memory differs from the saved counter before the call.
+        """
         self.calls += 1
         self.unanswered.discard(actor)
         if activation.value is None:

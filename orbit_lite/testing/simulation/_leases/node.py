@@ -40,10 +40,12 @@ class Activation:
 
 
 class Node:
-    """A simulated node with a real replicated directory. `Cluster` checks its method calls, heartbeats and events.
+    """A simulated node that runs the real `ReplicatedDirectory`.
+
+    The simulation's `Cluster` checks the node's actor calls, heartbeats and events.
 
     Args:
-        is_old: whether the node behaves as a release without heartbeats.
+        is_old: whether the node behaves like an old release, which has no heartbeats for leases.
     """
 
     def __init__(self, log: Log, cluster: Cluster, *, incarnation: int, is_old: bool) -> None:
@@ -77,7 +79,7 @@ class Node:
         self._tasks.spawn(self.directory.start(), "start")
 
     def register_anew(self) -> None:
-        """Make the node propose a new version of its record in the directory, by announcing another port."""
+        """Make the node register with the directory again. It announces a new port, so that its record changes."""
         self.directory.announce(replace(self._info, port=self._info.port + 1))
 
     def leave(self) -> None:
@@ -119,15 +121,15 @@ class Node:
 
     @property
     def is_ending(self) -> bool:
-        """Whether the node has lost its lease so recently that the actors it hosted then may still be running."""
+        """Whether the node has lost its lease, but so recently that its actors may not have stopped yet."""
         return self.process.time() < self._vacant_from
 
     @property
     def support(self) -> tuple[int, float]:
-        """The node's belief about who confirms its heartbeats, as the pair (incarnation, since).
+        """The pair (incarnation, since), which says since when the node believes that its heartbeats are confirmed.
 
-        The node believes that a majority of the voters has been confirming its heartbeats from the time `since` on, by
-        its own clock. `incarnation` identifies the start of the node to which those heartbeats belong.
+        `incarnation` identifies the start of the node that sends the heartbeats. `since` is a time on the node's own
+        clock. The node believes that a majority of the voters has been confirming the heartbeats from that time on.
         """
         return self.directory._registration.incarnation, self.directory._registration.support.since
 

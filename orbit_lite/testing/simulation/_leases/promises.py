@@ -40,8 +40,8 @@ class Promises:
     def asks(self, node: Node) -> None:
         """Check that a node does not count on heartbeat confirmations that it never got. Called at each heartbeat.
 
-        The node keeps a time since which, as it believes, a majority of the voters has confirmed its heartbeats. The
-        run fails if more than half of the voters have in fact confirmed none since that time.
+        The node believes that a majority of the voters has been confirming its heartbeats since a certain time; see
+        `Node.support`. The run fails if more than half of the voters have in fact confirmed no heartbeat since then.
         """
         core, now = node.log.core, self._world.now
         if self._voters_index < core.log.configuration_index and not core.is_changing:
@@ -83,7 +83,10 @@ class Promises:
             self._world.fail("testimony", f"{witness.name} supports {name} after it has testified")
 
     def committed(self, node: Node, entry: Register | None) -> None:
-        """Check a committed log entry about the lease of `node`. Called once, when the first replica applies it.
+        """Check that a committed change of the lease of `node` follows the rules of the lease protocol.
+
+        For example, the lease must not expire while the node still counts on it. This method is called once for each
+        such log entry, when the first replica applies it.
 
         Args:
             entry: the node's new record in the directory, or None if the directory has removed the node.

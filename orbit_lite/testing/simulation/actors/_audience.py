@@ -26,7 +26,7 @@ _ARRIVAL = 8.0
 
 @actor(BOOK)
 class LiveAccount(IndexedAccount):
-    """An account with subscribers."""
+    """An account of the simulated bank that publishes each operation's number as an event for its subscribers."""
 
     async def move(self, number: int, cents: int) -> int:
         self.context.publish(number)  # first, so that each refusal must take it back

@@ -93,7 +93,10 @@ class Cluster:
         self.members.append(member)
 
     def deploy(self, node_id: NodeId, actors: Iterable[type]) -> None:
-        """Kill a node, and start it with these classes from now on. Raises ConfigurationError."""
+        """Kill a node, and restart it with the actor classes `actors`, which replace its classes of the same types.
+
+        The node keeps the new classes in later restarts. Raises ConfigurationError if a class cannot be registered.
+        """
         self._deployed[node_id] = deployed(self.hosts[node_id].registry, actors)
         self.kill(self.hosts[node_id])
         self.start(node_id, lags=False)
@@ -175,7 +178,7 @@ class Cluster:
 
 
 class ClusterSimulation(Cluster, Driver):
-    """A cluster with the faults that its seed draws. Call `run` once."""
+    """The base class of simulations that run actors on a cluster, and inject random faults. Call `run` once."""
 
     #: Errors that actors raise on purpose, and so are no defect if a node logs them.
     _expected: tuple[type[BaseException], ...] = ()
@@ -194,7 +197,10 @@ class ClusterSimulation(Cluster, Driver):
         """Raise Violation if the finished work has broken a rule."""
 
     def _count_lasting_calls(self) -> int:
-        """Return how many scheduled calls fall due long after the end of the simulation. It does not wait for these."""
+        """Return the number of scheduled calls that fall due only long after the simulation has ended.
+
+        The simulation does not wait for those calls to run.
+        """
         return 0
 
     def _surroundings(self) -> AbstractContextManager[None]:

@@ -25,9 +25,10 @@ class Commits:
         self._numbers: dict[str, int] = {}  # of the last entry of each journal
 
     def apply(self, index: int, data: bytes) -> list[Change]:
-        """Apply a log entry, and return its changes to actors that have taken effect.
+        """Apply a log entry, and return the changes that it makes to actors.
 
-        Changes that were split over several entries are left out.
+        The result leaves out refused commits, and changes that were split over several entries. It is empty if the
+        entry repeats an earlier one.
         """
         reply, entry = self.records.apply(index, data), read_entry(data)
         if entry.number <= self._numbers.get(entry.journal, 0):

@@ -105,7 +105,7 @@ class Operation:
 
     @property
     def effects(self) -> dict[str, int]:
-        """Return the cents that each account gets."""
+        """The cents by which this operation changes each account's balance. A withdrawal is negative."""
         first, *others = self.accounts
         if self.kind in ("look", "audit", "search"):
             return {}

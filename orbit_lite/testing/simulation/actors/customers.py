@@ -68,7 +68,7 @@ class Customers:
         self._random = self._world.stream("customers")
 
     def begin(self, count: int) -> None:
-        """Start `count` customers."""
+        """Start `count` tasks, each of which acts as one customer and sends random operations to the bank."""
         self.at_work = count
         for _ in range(count):
             self.process.spawn(self._work())
@@ -142,14 +142,21 @@ async def _import(operation: Operation, _: Attempt, member: Member) -> None:
 
 
 async def _search(operation: Operation, _: Attempt, member: Member) -> list[int]:
-    """Find all accounts by an index."""
+    """Find the bank's accounts with a query on their indexed field `cents`.
+
+    Return, for each account of `operation`, how many operations have changed it.
+    """
     found = await member.system._query(Search(BOOK, [Condition("cents", "gte", json="0")]), timeout=_PATIENCE)
     lengths = {match.actor.key.value: len(json.loads(match.state)["entries"]) for match in found.matches}
     return [lengths.get(name, 0) for name in operation.accounts]
 
 
 async def _transact(operation: Operation, _: Attempt, member: Member) -> Any:
-    """Run an operation as a transaction on a node. A repeated transfer has the same id, and gets the saved result."""
+    """Run a bank operation as a transaction on the node `member`, and return its result.
+
+    A retry of a transfer uses the same transaction id. So if the transfer has committed, the retry gets its saved
+    result.
+    """
     system = member.system
     if operation.kind == "audit":
         return await system.run_transaction(_looking(system, operation), [], timeout=_PATIENCE)

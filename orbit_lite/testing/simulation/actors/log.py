@@ -157,7 +157,7 @@ class Log:
     # ------------------------------------------------------------ entries
 
     def propose(self, proposal: Proposal) -> None:
-        """Take a proposal of a node, which may get lost on the way."""
+        """Send a node's proposed log entry to the leader. A random fault may lose, delay or duplicate it on the way."""
         luck, chance = self._random.random(), self.trouble / 4
         if (self.intercept is not None and self.intercept(proposal)) or luck < chance:
             self._lose(proposal, "entry lost")
@@ -251,7 +251,7 @@ class Replica:
         return self.applied
 
     def catch_up(self, index: int, term: int) -> None:
-        """Apply all entries up to this index."""
+        """Apply the log entries up to `index` to this node's state machines, and adopt `term` if it is newer."""
         if term > self.term:
             self.term, self.leads_until = term, 0.0
         while self.applied < index:

@@ -214,7 +214,10 @@ class Calls:
         return await self._ask(context.coordinator, work, limit)
 
     async def nest(self, attempt: TransactionContext, transaction: str, result: str | None) -> Outcome:
-        """Pass the id and result of a nested transaction to the coordinator. See `OtherCoordinators`."""
+        """Tell the coordinator of `attempt` that the nested transaction with the id `transaction` begins or ends.
+
+        `result` is None when the nested transaction begins, and its result when it ends. See `OtherCoordinators`.
+        """
         return await self._ask(
             attempt.coordinator,
             lambda member: member.system.transactions.find(attempt).nest(transaction, result),
@@ -232,7 +235,10 @@ class Calls:
         return await self._ask_briefly(home, lambda member: member.system.transactions.release(attempt))
 
     async def finish(self, home: NodeId, attempt: TransactionContext, changes: Sequence[Change]) -> None:
-        """Send the changes of a committed attempt to the node `home`. See `OtherCoordinators`."""
+        """Send the changes of a committed transaction to the node `home`, which applies them to the actors it hosts.
+
+        See `OtherCoordinators`.
+        """
         await self._ask_briefly(home, lambda member: member.system.transactions.finish(attempt, changes))
 
     async def follow(self, node_id: NodeId, call_id: str, trail: Trail) -> Trail | None:

@@ -65,7 +65,7 @@ class Network(kernel.Network[_Host]):
         return self.random.uniform(*_SILENCE)
 
     def kill(self, process: Process) -> None:
-        """End a process. Callers that wait for its answers learn that it is gone."""
+        """Kill a simulated process. The calls that it was serving fail with ConnectionLost after a network delay."""
         process.kill()
         for call in self.serving[process]:
             self.after(self.latency(), call.finish, ConnectionLost(f"{process.name} died", executed=Executed.MAYBE))

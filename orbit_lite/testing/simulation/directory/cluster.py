@@ -22,7 +22,10 @@ _HOSTED = NodeCapabilities(("Account",), 100_000)
 
 
 class Cluster:
-    """Simulated nodes that use the directory on etcd. It checks the rules at each call to an actor."""
+    """A cluster of simulated nodes that locate their actors through the etcd-based directory.
+
+    At each call of an actor, this class checks that the directory's safety rules hold.
+    """
 
     def __init__(self, world: World, actors: int, *, batching: float = 0.0) -> None:
         self.world = world

@@ -22,7 +22,7 @@ class Backup(NamedTuple):
 
 
 class MemoryEtcd:
-    """An etcd server in memory. `Store` describes its calls.
+    """A simulated etcd server that keeps its keys in memory. The directory's interface `Store` describes its calls.
 
     Args:
         batching: the seconds for which the server collects changes before it sends them to its watchers.
@@ -67,7 +67,7 @@ class MemoryEtcd:
             self.put(key, None)
 
     def put(self, key: str, value: bytes | None, lease: int = 0) -> int:
-        """Write a key, or delete it."""
+        """Set `key` to `value`, or delete the key if `value` is None. Return the server's new revision."""
         self.revision += 1
         self.writes += 1
         entry = self.entries[key] = Entry(key, value, self.revision, lease)
@@ -115,7 +115,7 @@ class MemoryEtcd:
         self.break_watches()
 
     def start(self) -> None:
-        """Serve again. Each lease gets its whole time anew, as in etcd."""
+        """Restart the stopped server. Each lease's time to live starts again from its full length, as in etcd."""
         self.is_up = True
         for lease in self._ttls:
             self.renew(lease)

@@ -100,7 +100,7 @@ class _Fleet:
             self.cluster.nodes[name].kill()
 
     def upgrade(self) -> None:
-        """Restart a tenth of the nodes at a time."""
+        """Simulate a rolling upgrade: restart all nodes in ten waves, each with a tenth of the nodes."""
         cluster = self.cluster
         for wave in range(_WAVES):
             cluster.await_agreement()

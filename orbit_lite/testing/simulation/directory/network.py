@@ -29,7 +29,10 @@ ETCD = "etcd"
 
 
 class Network(kernel.Network["Node"]):
-    """Carries calls. A dead or cut off peer is silent, so its callers wait for their time limit."""
+    """The simulated network that carries the nodes' calls to each other and to etcd.
+
+    A call to a dead or unreachable peer gets no answer, so it fails only when its timeout expires.
+    """
 
     def __init__(self, after: Schedule, random: Random, lease_duration: float, *, batching: float = 0.0) -> None:
         super().__init__(after, random, Counter())

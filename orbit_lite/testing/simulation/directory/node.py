@@ -18,7 +18,7 @@ __all__ = ["Node"]
 
 
 class Node:
-    """A simulated node, which is the `Host` of a real `EtcdDirectory`.
+    """A simulated node that runs a real `EtcdDirectory`. It implements `Host`, the directory's interface to its node.
 
     Args:
         post: schedules a callback in the node's event loop.

@@ -58,7 +58,7 @@ class Clients:
         return self._clients[node_id]
 
     def service(self, member: Member) -> TransactionsService:
-        """Return a node's service for transactions."""
+        """Return the `TransactionsService` through which clients run transactions on the simulated node `member`."""
         if member not in self._services:
             self._services[member] = TransactionsService(member.system.transactions)
         return self._services[member]
@@ -125,7 +125,7 @@ class _Line:
 
     @asynccontextmanager
     async def request(self, *_: object) -> AsyncIterator[_Attend]:
-        """Open the call by which the client shows that it is alive."""
+        """Open a simulated `Attend` call: the stream that a client keeps open to show its node that it is alive."""
         call = _Attend(self._clients, self._node_id)
         try:
             yield call

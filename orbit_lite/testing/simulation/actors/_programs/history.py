@@ -31,8 +31,8 @@ class Transact:
     Attributes:
         outer: the execution of the enclosing transaction's function, if this call is nested.
         keys: the keys of the actors that the transaction may lock.
-        barred: transaction ids under which this call must no longer commit. An id is added if a program asks for its
-            outcome during this call, and is told that it has not committed.
+        barred: transaction ids under which this call must no longer commit. While this call runs, a program may ask
+            how the transaction with some id has ended. If the answer is "not committed", that id is added here.
         end: when the call returned or raised.
         has_yielded: whether the call raised a retryable TransactionAborted. If an actor's method made the call, that
             method may then run again.
@@ -57,7 +57,7 @@ class Run:
     """The record of one execution of a transaction's function.
 
     Attributes:
-        open: the number of its calls and nested transactions that have not ended.
+        open: how many of the function's actor calls and nested transactions have not ended yet.
     """
 
     transact: Transact
@@ -97,8 +97,9 @@ class Turn:
         unit: the `Unit` (group of changes that commit together) to which the method's next changes belong.
         leaving: while a streaming method is suspended at a `yield`, the unit of its changes before that `yield`.
         changes: the changes that the method made outside its transactions.
-        is_tainted: whether this method is read-only, and may see a change that will never be saved. Such a change comes
-            from a read-only method that has changed the actor anyway: this method, or one that runs at the same time.
+        is_tainted: whether this method is read-only, and may see a change that will never be saved. That happens when
+            a read-only method changes the actor although it must not. The culprit may be this method, or another
+            read-only method that runs at the same time.
         edits: the kinds of edits, such as "put" or "append", that the method and its tasks have tried.
     """
 

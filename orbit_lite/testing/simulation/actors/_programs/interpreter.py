@@ -128,7 +128,7 @@ class Interpreter:
     # ------------------------------------------------------------ actors
 
     async def write(self, step: Step) -> None:
-        """Change the actor's state, its collections, or both."""
+        """Edit the running actor's state or collections as `step` describes, and record the edit as a change."""
         history, turn, kind = self.stage.history, self.place.turn, step.variant
         if kind == "slug" and turn is not None and turn.is_over:
             kind = ""  # nobody would hear of its refusal
@@ -160,7 +160,7 @@ class Interpreter:
         self.stage.history.compare("queries", str(step), found, [query(states) for states in moments[first:]])
 
     async def later(self, step: Step) -> None:
-        """Schedule a call."""
+        """Schedule a call of the actor `step.key` with `context.later`, and record the scheduled call as a change."""
         history, context = self.stage.history, self.performer.context
         try:
             with history.changing(self.place, history.new_call(step).number) as number:
@@ -200,7 +200,7 @@ class Interpreter:
             history.committed(transact, number)
 
     async def outcome(self, step: Step) -> None:
-        """Ask how a transaction has ended."""
+        """Ask the cluster how the transaction with the id `step.id` has ended, and record the answer in the history."""
         name = step.id or ""
         before = self.stage.history.running_under(name)
         self.stage.history.told(name, await self.access.outcome(name), before)
@@ -217,7 +217,7 @@ class Interpreter:
         raise Failure
 
     async def catch(self, step: Step) -> None:
-        """Run the body, and continue if it raises."""
+        """Run the steps within `step`, and swallow any exception. An error that shows a bug fails the simulation."""
         try:
             await self.sequence(step)
         except Exception as error:  # noqa: BLE001  # as programs do
@@ -229,7 +229,10 @@ class Interpreter:
         self.start(self.catch(step))
 
     async def gather(self, step: Step) -> None:
-        """Run the step's branches concurrently, at most `count` at a time if set. An error cancels no branch."""
+        """Run the steps within `step` concurrently, as `asyncio.gather` does: if one fails, the others go on.
+
+        At most `step.count` of them run at a time, unless that number is 0.
+        """
         branch = self._branch(step)
         await asyncio.gather(*(self.start(branch(inner)) for inner in step.body))
 
@@ -258,7 +261,7 @@ class Interpreter:
         await asyncio.shield(self.start(self.sequence(step)))
 
     async def cancel(self, step: Step) -> None:
-        """Run the body, cancel it at one of its awaits, and continue."""
+        """Run the steps within `step`, and cancel them at an await that `step.count` selects. The program continues."""
         with suppress(TimeoutError):
             async with asyncio.timeout(None) as limit:
                 await _interrupted(self.sequence(step), step.count, limit)
@@ -273,9 +276,10 @@ class Interpreter:
 
 @types.coroutine
 def _interrupted(work: Coroutine[Any, Any, None], moment: int, limit: asyncio.Timeout) -> Generator[Any, None, None]:
-    """Run a coroutine, and expire the timeout `limit` at the point with the number `moment`.
+    """Run the coroutine `work`, and cancel it at a chosen point by making the timeout `limit` expire.
 
-    Each await has two such points: when it begins, and when its result is ready but the task has not taken it.
+    `moment` is the number of that point, counted from 1. Each await of the coroutine has two points. The first is when
+    the await begins. The second is when its result is ready, but the task has not resumed yet.
     """
     awaits, is_over = 0, False
     error: BaseException | None = None

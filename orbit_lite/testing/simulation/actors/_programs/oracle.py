@@ -21,8 +21,8 @@ class Unit:
             parent that does not.
         seen: the numbers of the changes that this unit's code has seen in the results of its actor calls. If the unit
             takes effect, these changes must be saved.
-        claims: serves to check that retried work takes effect only once. Each key is an actor call or a transaction
-            that this unit carries out. The value is the execution of that work to which the unit belongs. Two units
+        claims: maps an actor call or a transaction to the execution of it that has produced this unit. Retries can
+            execute the same call or transaction several times, but only one execution may take effect. So two units
             with different values for one key must not both take effect.
     """
 
@@ -57,12 +57,11 @@ class Unit:
 class Change:
     """A change of an actor's state, or a scheduled call, with the rules for when it must or may be saved.
 
-    Whether it is saved depends on which units take effect. A `Unit` is a group of changes that take effect together or
-    not at all.
+    The rules refer to units. A `Unit` is a group of changes that take effect together or not at all.
 
     Attributes:
-        must: the change must be saved if any of these units takes effect.
-        may: the change may be saved only if one of these units takes effect.
+        must: a list of units. If any of them takes effect, the change must be saved.
+        may: a list of units. If none of them takes effect, the change must not be saved.
         may_be_gone: whether a later change may erase this change before it is saved.
     """
 

@@ -156,7 +156,7 @@ class Model:
     # ------------------------------------------------------------ what the log saves
 
     def commit(self, changes: Sequence[Change]) -> None:
-        """Record the changes of one committed log entry, and check the rules."""
+        """Record the workflow runs and steps that one committed log entry saves, and check `WORKFLOW_RULES` on them."""
         runs = [RunRow.read(row) for change in changes for _, row in _rows_in(change, RUNS)]
         self._ids.update((bytes.fromhex(run.uid), run.id) for run in runs)
         for change in changes:

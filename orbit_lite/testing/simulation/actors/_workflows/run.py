@@ -137,7 +137,10 @@ class _WorkflowSimulation(ClusterSimulation):
             self._tasks.append(self._clients.process.spawn(caller))
 
     async def _call(self, id: str, random: Random) -> None:
-        """Launch a run, send its signals, perhaps cancel it, and wait for its end."""
+        """Launch a random workflow run, send it the signals that it waits for, and perhaps cancel it.
+
+        Then wait for the run's end, and check that the caller gets the outcome that the log has saved.
+        """
         key, rounds, model = random.choice(KEYS), draw_rounds(random, id), self._model
         is_cancelled = random.random() < _CANCELLED
         is_endless = is_cancelled and random.random() < 0.5
