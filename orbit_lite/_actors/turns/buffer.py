@@ -125,7 +125,7 @@ class View:
         return (max if is_reversed else min)(found, default=None)
 
     def changed(self) -> dict[bytes, bool]:
-        """Return for each key that was written or deleted whether its row exists."""
+        """Return a dict of the keys with buffered changes: True if the row was written, False if it was deleted."""
         return {key: value is not None for layer in reversed(self._layers) for key, value in layer.rows.items()}
 
 
@@ -201,7 +201,7 @@ class Tally:
                 self.note(key, exists=self.unknown.pop(key))
 
     def note(self, key: bytes, *, exists: bool) -> None:
-        """Update the count for a row that was written or deleted."""
+        """Update the row count after the row with this key was written (`exists` is True) or deleted."""
         if self.version is None or key in self.counted:
             self.total += exists - self.counted.get(key, False)
             self.counted[key] = exists
@@ -289,7 +289,7 @@ class WriteBuffer:
 
     @property
     def has_written(self) -> bool:
-        """Whether any row was written since the last successful call (`keep`)."""
+        """Whether a row was written to this buffer since the actor's last successful call; see `keep`."""
         return self._savepoint is not self.kept
 
     def problem_with(self, space: str, change: SpaceChange, *, share: int = 1) -> str:
@@ -332,7 +332,7 @@ class WriteBuffer:
                     gaps.note(key, key + b"\0", is_empty=False)
 
     def savepoint(self) -> Changes:
-        """Return a snapshot of the pending changes, which `return_to` can restore."""
+        """Return a snapshot of the row changes whose commit has not started. `return_to` can restore it."""
         if self._savepoint is None:
             with self.lock:
                 self._savepoint = {
@@ -342,7 +342,7 @@ class WriteBuffer:
         return self._savepoint
 
     def return_to(self, savepoint: Changes) -> None:
-        """Replace the pending changes by a snapshot from `savepoint`."""
+        """Roll the pending row changes back to a snapshot that the method `savepoint` has returned."""
         if savepoint is not self._savepoint:
             with self.lock:
                 for space in self._pending:
@@ -360,16 +360,19 @@ class WriteBuffer:
         self.kept = self.savepoint()
 
     def roll_back(self) -> None:
-        """Drop all pending changes, also those of successful calls."""
+        """Drop all row changes whose commit has not started, even the changes of calls that have succeeded."""
         self.return_to(NO_CHANGES)
         self.kept = NO_CHANGES
 
     # ------------------------------------------------------------ changes in flight
 
     def accept(self, version: int) -> None:
-        """Note that the row changes of successful calls are being committed as this version of the actor's record.
+        """Record that a commit of the row changes of successful calls has started.
 
-        They move from the pending changes to the changes in flight.
+        Those changes then no longer count as pending, but as in flight.
+
+        Args:
+            version: the version that the actor's saved record will have after this commit.
         """
         with self.lock:
             changes, size = self.kept, 0
@@ -399,7 +402,7 @@ class WriteBuffer:
                     self.tallies.pop(space, None)
 
     def forget(self) -> None:
-        """Note that the record was deleted, with all its rows."""
+        """Drop the pending changes and the metadata of all rows, because the actor's saved record was deleted."""
         with self.lock:
             self.roll_back()
             self._headers, self.tallies = {}, {}

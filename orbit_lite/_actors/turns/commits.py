@@ -63,7 +63,7 @@ class Commits:
         self.observer: Observer | None = None
 
     def add(self, change: Change) -> None:
-        """Start to commit a change. The next call builds on the change at once, before it is durable."""
+        """Start to commit a change of the actor. The actor's next call sees the change even before it is durable."""
         commit = self._records.commit(ChangeSet((change,)))
         self.last = commit = commit if isinstance(commit, asyncio.Future) else asyncio.ensure_future(commit)
         when_done(commit, self._committed)
@@ -150,16 +150,20 @@ class Commits:
             raise CommitRefused(f"{quote(str(self._host.reference))} is activated anew", executed=Executed.NO)
 
     def lose(self, reason: str) -> None:
-        """End the activation because the store has failed it. Its running calls fail, and may be retried."""
+        """End the actor's activation because its changes cannot be saved, and log `reason` as a warning.
+
+        The actor's running calls fail, and may be retried.
+        """
         if self.is_alive:
             _log.warning("%s is activated anew, because %s", quote(str(self._host.reference)), reason)
             self.is_alive = False
             self._host.on_lost(reason)
 
     async def check_record(self) -> None:
-        """End the activation if the stored record lacks one of its commits, or was claimed by a later activation.
+        """Read the actor's record from the store, and end this activation if the record is not as it has saved it.
 
-        During an outage of the store, retry until the record can be read.
+        That is so if the record lacks one of this activation's commits, or if a later activation has taken ownership of
+        the record. During an outage of the store, the read is retried until it succeeds.
         """
         activation = self._activation
         while self.is_alive:
@@ -177,7 +181,7 @@ class Commits:
             return
 
     async def saved(self) -> None:
-        """Wait until all commits up to now are durable. Raises the error of one that gets lost."""
+        """Wait until all of the actor's commits so far are durable. If a commit fails, raise its error."""
         if self.last is not None:
             await asyncio.shield(self.last)
 
@@ -187,6 +191,6 @@ class Commits:
         return self._activation.buffer.bytes_in_flight > LARGEST_ROWS
 
     async def make_room(self) -> None:
-        """Wait for the commits in flight, if they take too much memory."""
+        """If the actor's unfinished commits take too much memory, wait until they have finished."""
         if self.is_congested and self.last is not None:
             await asyncio.wait([self.last])

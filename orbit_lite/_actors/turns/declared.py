@@ -105,7 +105,11 @@ class Declared:
         return None if self._constrained[0] == self._arguments[0] else form_of(self._constrained[0])
 
     def encode_new(self, key: object) -> bytes:
-        """Check a key that is being set against the constraints of its annotation, and return its bytes."""
+        """Return the bytes of a key that the program is setting in a durable dict.
+
+        Unlike `encode`, this also checks the constraints in the key's type annotation. Raises BadState if the key is
+        invalid.
+        """
         if self._key_form is not None:
             try:
                 self._key_form.dump(key, f"a key of `{self.name}`")

@@ -41,7 +41,11 @@ def method_note_id(call_id: str) -> str | None:
 
 
 class Repeats:
-    """Remembers enough about an actor's answered calls to recognise most new calls without a read from the store."""
+    """Remembers which calls an actor has answered, so that a repeated call is not run twice.
+
+    It keeps the ids of recent calls, and the highest answered call number of each caller. That suffices to recognise
+    most calls as new without looking for a saved answer in the store.
+    """
 
     __slots__ = ("_floors", "_forgotten", "_highest", "_recent")
 
@@ -85,7 +89,7 @@ class Repeats:
             self._recent, self._floors, self._forgotten = set(), self._highest.copy(), last_commit
 
     def may_be_unsaved(self, call_id: str) -> bool:
-        """Return whether this call may have an answer whose commit has not reached the store yet."""
+        """Return whether the actor may have answered this call in a commit that is not durable yet."""
         return call_id in self._recent or not (self._forgotten is None or self._forgotten.done())
 
     def missing_note(self, call_id: str) -> str | None:
@@ -135,10 +139,11 @@ class Repeats:
         return answers | notes, {}
 
     def add(self, call_id: str) -> dict[str, str]:
-        """Remember the id of an answered call, and return the entries to store along with the answer.
+        """Remember the id of an answered call, and return extra entries to save in the store with the answer.
 
-        Callers number their calls. If the highest answered number of this caller is known, the result has one entry,
-        which saves the updated number. Otherwise the result is empty.
+        A call's id normally contains its caller and a sequence number. If this object knows the highest number that the
+        actor has answered for that caller, it updates that number, and returns one entry with the new value. Otherwise
+        the result is empty.
         """
         self._recent.add(call_id)
         if (parts := _NUMBERED(call_id)) is None or (caller := parts[1]) not in self._highest:

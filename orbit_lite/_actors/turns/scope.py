@@ -116,7 +116,10 @@ class Scope:
             self.run.spoil(f"its function returned before {count} of its calls had: await all of them")
 
     def end_method(self, *, has_returned: bool) -> None:
-        """Note the end of a method that the transaction has called. A second call has no effect."""
+        """Record that an actor's method, called inside the transaction, has returned or raised.
+
+        Calling `end_method` again has no effect.
+        """
         if self.is_released or self._ending:
             return
         self.is_released, self._ending = has_returned, "" if has_returned else "failed"

@@ -111,12 +111,13 @@ class Live:
             self._has_new, self._snapshot = True, None
 
     def make_room(self, save: Callable[[Tracked], None], *, is_reading: bool = False) -> None:
-        """Limit memory: once many values were added, stop tracking the values that no other code refers to.
+        """If many collection values are tracked, save memory by dropping the values that no other code refers to.
 
         Args:
             save: is called with each such value before it is dropped, since the value may have changed.
-            is_reading: the turn is read-only, so none of its changes would be saved. An interpreter without reference
-                counts (PyPy) cannot tell which values are in use, and then drops them all.
+            is_reading: whether the turn is read-only, so that none of its changes would be saved. This matters on an
+                interpreter without reference counts (PyPy), which cannot tell which values are in use. There, all
+                values of a read-only turn are dropped.
         """
         if self._room < 0:
             self._snapshot = None
@@ -170,16 +171,16 @@ class Kept:
 
     @property
     def has_new(self) -> bool:
-        """Whether values were added since the last `sweep`."""
+        """Whether any collection values have begun to be tracked since the last call of `sweep`."""
         return bool(self._new)
 
     @property
     def is_crowded(self) -> bool:
-        """Whether so many values were added that a task should `sweep` before it adds more."""
+        """Whether so many collection values were added for tracking that `sweep` should run before more are added."""
         return self._added > _WATCHED
 
     def add(self, values: Iterable[Tracked]) -> None:
-        """Go on tracking values whose turn has ended."""
+        """Start to watch collection values for late changes, now that the turn that used them has ended."""
         for tracked in values:
             self._values.setdefault(row := (tracked.declared.space, tracked.key), []).append(tracked)
             self._new[row] = None
@@ -261,7 +262,10 @@ def _is_immutable(value: Any) -> bool:
 
 @cache
 def _nature(cls: Any) -> tuple[bool, list[str] | None]:
-    """Return whether instances of a class are mutable, and its field names if it is a frozen dataclass, else None."""
+    """Return whether instances of a class are mutable, and the class's field names.
+
+    The field names are returned only for a frozen dataclass. For any other class, the second item is None.
+    """
     if cls is StateType:  # all codecs of a collection share it
         return False, None
     if getattr(getattr(cls, "__dataclass_params__", None), "frozen", False):

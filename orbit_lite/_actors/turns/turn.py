@@ -174,10 +174,11 @@ class DurableTurn:
         raise error
 
     async def _recall(self, call: ActorCall, method: Method) -> tuple[str | None, str | None]:
-        """Look up the saved answer of an earlier attempt of the call.
+        """Look in the store for the answer that the actor has given to an earlier attempt at the same call.
 
         Returns:
-            The answer, and the note saved with it that names its method. Each is None if it is not saved.
+            The answer; and the stored entry that records for which method the call's id was used. Each is None if it is
+                not saved.
 
         Raises:
             IdempotencyKeyReused: the call's key or id was used for another method or other arguments.
@@ -234,7 +235,10 @@ class DurableTurn:
     async def _perform_many(
         self, call: ActorCall, method: Method, values: AsyncGenerator[object, None]
     ) -> AsyncGenerator[object, None]:
-        """Run a streaming method. Each `yield` commits; a failure undoes only what came after the last one."""
+        """Run an actor's streaming method, and yield its values.
+
+        The method's changes are committed at each `yield`. So a failure undoes only the changes since the last `yield`.
+        """
         turns = self.turns
         turn = Turn(turns, call, method)
         token = current_turn.set(turn)
@@ -357,7 +361,10 @@ class DurableTurn:
     # ------------------------------------------------------------ state
 
     def _checked(self, turn: Turn) -> bytes | None:
-        """Return the encoded state that a turn has left so far. Raises OrbitError if the turn must not save it."""
+        """Check that a turn's changes so far may be saved, and return the actor's encoded state.
+
+        Raises OrbitError if they may not, as when a read-only method has changed the state.
+        """
         turns = self.turns
         activation = self._activation
         turns.commits.check_alive()
@@ -463,7 +470,10 @@ def _is_always_kept(call: ActorCall) -> bool:
 
 
 def _answer(turn: Turn, result: object) -> str:
-    """Return a turn's result as JSON text, or "" for a hook or a stream's end. Raises InvocationFailed."""
+    """Return the result of a turn's method as JSON text. Raises InvocationFailed if it cannot be encoded.
+
+    Return "" if there is no result: for a lifecycle hook, and at the end of a streaming method.
+    """
     if result is _NO_VALUE or turn.method is None:
         return ""
     try:

@@ -66,7 +66,14 @@ class WorkingRows:
         return self._live[reader]
 
     def track(self, tracked: Tracked, reader: object) -> None:
-        """Track a value for a turn. Raises OrbitError if a value tracked earlier was changed and cannot be saved."""
+        """Watch a collection's value for changes in place during a turn.
+
+        To limit memory, values that were tracked earlier may be dropped first. Raises OrbitError if such a value has a
+        change that cannot be saved.
+
+        Args:
+            reader: the turn if it is read-only, or else None.
+        """
         live = self.live(reader)
         live.make_room(self._save if reader is None else _refuse_change, is_reading=reader is not None)
         live.add(tracked)

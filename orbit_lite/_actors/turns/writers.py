@@ -152,7 +152,7 @@ class Turns:
             self.background.ended.add(ref(turn, self.background.ended.discard))
 
     async def finish_transactions(self, turn: Turn) -> None:
-        """Wait until no transaction that the turn has begun still uses the actor's state."""
+        """If a transaction begun by `turn` still uses the actor's state, wait until it has stopped doing so."""
         while self.enlistment is not None and self.enlistment.turn is turn:
             await self.change()
 
@@ -166,7 +166,7 @@ class Turns:
         await waiting
 
     def wake(self) -> None:
-        """Wake the tasks that wait in `change`."""
+        """Wake the tasks that are awaiting the method `change`, so that they recheck who may write to the actor."""
         settle(self._waiting, None)
         self._waiting.clear()
 
@@ -192,7 +192,10 @@ class Turns:
             self.commits.add(change)
 
     async def hold(self, call: ActorCall) -> None:
-        """Delay an outgoing call of the actor until the actor's commits are durable, since the call may reveal them."""
+        """Delay an outgoing call of the actor until the actor's commits are durable.
+
+        Otherwise the callee could learn of a change that is later lost.
+        """
         self.background.catch_up()
         undecided = self.commits.undecided if current_turn.get() in self.running else None
         commit = undecided or self.commits.last
@@ -272,7 +275,10 @@ class Turns:
     # ------------------------------------------------------------ scheduled calls
 
     def schedule(self, call: LaterCall | str) -> None:
-        """Schedule a call, or cancel the one of this name, if the running method succeeds. Raises OrbitError."""
+        """Schedule `call`. If `call` is a string, cancel the scheduled call with that name instead.
+
+        This takes effect only if the actor's running method succeeds. Raises OrbitError.
+        """
         if not self.admit() or not self.commits.is_alive:
             refuse_change()
         self.activation.record(call)

@@ -49,9 +49,13 @@ class NoProcesses(ConfigurationError):
 
 
 def refuse_while_importing(what: str) -> None:
-    """Raise ConfigurationError if a worker process runs a script's main code while importing it.
+    """Raise ConfigurationError if this process is a worker that is still importing the user's program.
 
-    Such code would never end. `what` says what the code does, as in "starts a node".
+    This catches a script whose main code has no `if __name__ == "__main__":` guard. The worker would run that code
+    during the import, and the import would never end.
+
+    Args:
+        what: the refused action, for the error message, such as "starts a node".
     """
     if is_importing.is_set():
         raise ConfigurationError(f'importing it {what}: move that code below `if __name__ == "__main__":`')

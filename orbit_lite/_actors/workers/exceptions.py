@@ -110,7 +110,10 @@ def _text_of(error: BaseException) -> str:
 
 
 def unpack_error(packed: PackedError) -> BaseException:
-    """Rebuild an exception from `pack_error`. A class that is missing here is imitated by a subclass of its base."""
+    """Rebuild an exception from the parts into which `pack_error` has split it.
+
+    If this process lacks the exception's class, a stand-in class is derived from a base class that it does have.
+    """
     args = tuple(map(_unpack_part, packed.args))
     if packed.members:
         args = (*args, [unpack_error(member) for member in packed.members])

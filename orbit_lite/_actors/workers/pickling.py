@@ -86,7 +86,10 @@ def local_name(module: str) -> str:
 
 
 def pack_call(call: object) -> tuple[bytes, Modules]:
-    """Return a function with its arguments as bytes, and the modules that they need. May raise any Exception."""
+    """Pickle a function with its arguments. Return the bytes, and the modules that a worker must import to read them.
+
+    May raise any Exception.
+    """
     file = io.BytesIO()
     pickler = _CallPickler(file)
     pickler.dump(call)

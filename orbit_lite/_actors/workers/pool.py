@@ -129,7 +129,7 @@ class Workers:
         worker.close()
 
     def close(self) -> None:
-        """End the idle workers, and each other worker after its call."""
+        """End the idle worker processes now. Each busy worker is ended once its current call has finished."""
         if os.getpid() != self._pid:  # they belong to the parent of this forked process
             return
         with self._lock:
@@ -199,7 +199,10 @@ class WorkerCall:
             workers.give_back(worker)
 
     def kill(self) -> None:
-        """End the function's process, or keep the function from beginning. Any thread may call this."""
+        """Kill the worker process that runs the function. If the function has not begun, it never will.
+
+        Any thread may call this.
+        """
         with self._lock:
             self._is_killed = True
             if self._worker is not None:

@@ -32,8 +32,8 @@ class RunRequest:
     """A request to inspect or control one workflow run.
 
     Attributes:
-        launcher: if set, the run must have been launched by the caller of this name.
-        is_repeat: whether the caller has made this request before, and now only waits for its effect.
+        launcher: if set, the request is refused unless the caller with this name has launched the run.
+        is_repeat: whether the sender has made this request before, and now only waits for its effect.
     """
 
     action: Action
@@ -43,7 +43,10 @@ class RunRequest:
 
 
 def operator_arguments(request: RunRequest) -> list[Json]:
-    """Encode a request about a run as the arguments of the system method WORKFLOW, which needs no workflow's name."""
+    """Encode a request about a run as the arguments of the actor's system method WORKFLOW.
+
+    In this form, the sender need not know the name of the run's workflow.
+    """
     arguments: list[Json] = [str(request.action), request.run_id]
     return [*arguments, True] if request.is_repeat else arguments
 

@@ -72,7 +72,9 @@ class RunDeadlockDetector(DeadlockDetector):
         return not call.awaited and super().waits_here(call)
 
     async def waits_elsewhere(self, call: ActorCall, seconds: float) -> bool:
-        """Return whether a call is only waiting: on another node, or for a workflow run that is slow because of load.
+        """Return whether a call is slow because it is waiting elsewhere, rather than because it is running.
+
+        The call may be waiting on another node, or for a workflow run that is slow because of load.
 
         Args:
             seconds: how long the call has waited so far.

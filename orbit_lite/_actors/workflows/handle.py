@@ -63,11 +63,13 @@ _MAX_REPEATS: Final = 4
 
 
 def start_id(call_id: str, method: str, run_id: str | None, arguments: str) -> str:
-    """Return the call id for starting a run with an idempotency key.
+    """Return the id for a call that starts a run and has an idempotency key.
+
+    The id combines a hash of the key with a digest of the workflow's name, the run's id and the run's arguments.
 
     Args:
-        call_id: any call id that `keyed_id` has made from the same idempotency key. Only the part before the colon is
-            used, which is a hash of the key.
+        call_id: supplies the hash of the key, which is the part before its colon. Pass any call id that `keyed_id` has
+            made from the same key.
         method: the workflow's name.
         arguments: the run's arguments, as JSON.
     """
@@ -164,7 +166,7 @@ class Target:
         return None
 
     def keyed_id(self, run_id: str | None, arguments: str) -> str:
-        """Return the id of the call that starts a run under the proxy's idempotency key, or "" without such a key."""
+        """Return the call id for starting a run with the proxy's idempotency key, or "" if the proxy has no key."""
         return self.key and start_id(keyed_id(self.key, "", "[]"), self.method.name, run_id, arguments)
 
     def describe(self, run_id: str) -> str:
@@ -192,7 +194,8 @@ class Target:
         """Send an action, such as STATUS or CANCEL, to a run, and return the run's current state.
 
         Args:
-            is_repeat: whether the caller has sent this stop before, and now only waits for its effect.
+            is_repeat: whether the caller has sent this cancellation or termination before, and now only waits for its
+                effect.
         """
         operation, args = caller_form(RunRequest(action, run_id, is_repeat=is_repeat))
         own_runs = None if action is Action.WAIT else self.own_runs()
@@ -285,7 +288,7 @@ class WorkflowRun(Generic[_Result]):
 
     @property
     def actor(self) -> AddressableReference:
-        """The run's actor; `actor.key.value` is its plain key."""
+        """A reference to the run's actor. Use `actor.key.value` to get the actor's key as a plain Python value."""
         return self._target.reference
 
     async def result(self, timeout: Duration | None = None) -> _Result:

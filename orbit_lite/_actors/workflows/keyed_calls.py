@@ -38,7 +38,10 @@ def without_key(call: LaterCall) -> LaterCall:
 
 
 def inner_names(values: list[Json]) -> Names:
-    """Return the parameter names that were saved with the arguments of a call inside an idempotency wrapper."""
+    """Return the parameter names that were saved with the arguments of a scheduled call that has an idempotency key.
+
+    Such a call is wrapped in a system call; see `with_key`. The names are those of the inner call.
+    """
     names = note_of(values).get("names")
     return read_names(names, len(values)) if names else ()
 

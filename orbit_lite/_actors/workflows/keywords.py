@@ -123,7 +123,10 @@ def _required_of(function: FunctionType) -> dict[str, float]:
 
 
 def how_to_pass(option: str, function: Callable[..., object]) -> str:
-    """Return the advice, for an error message, on how to give a function an argument that has an option's name."""
+    """Return advice for an error message: how to pass an argument to `function` if its name clashes with an option.
+
+    An example is a step's function that has a parameter `timeout`, which is also an option of `step`.
+    """
     name = _name_of(function)
     return f"give the `{option}` of `{name}` by position, or write functools.partial({name}, {option}=…)"
 

@@ -177,8 +177,8 @@ def stop_child_arguments(child: ChildRun, parent: Parent, action: Action, argume
     """Encode a parent's request to cancel or terminate a child run, as the arguments of the system method WORKFLOW.
 
     Args:
-        came: when the parent got the event that makes it stop the child, such as its own cancellation. It must be 0
-            while any node of the cluster runs release 0.2.0.
+        came: the time at which the cause of this request, such as the parent's own cancellation, reached the parent.
+            Pass 0 while any node of the cluster runs release 0.2.0.
     """
     how = True if action is Action.CANCEL else "terminate"
     form: list[Json] = ["child", child.method, child.id, arguments, [*parent], how]
@@ -233,7 +233,10 @@ class EmptyInbox:
 
 @dataclass(slots=True)
 class DropClaims:
-    """A request to free the queue slots that a run's calls hold, if the run is still paused or ended."""
+    """A request to free the queue slots that a paused or ended run holds for its calls of queued workflows.
+
+    The request is ignored if the run has been resumed or retried meanwhile.
+    """
 
     run_id: str
 

@@ -74,7 +74,11 @@ _ANY_JOB: Final[Any] = object()
 
 
 class _Requested(Pending[Any]):
-    """The awaitable that `step`, `sleep` and `wait` return. It refuses other uses, and notices a missing `await`."""
+    """The awaitable that `step`, `sleep` and `wait` return.
+
+    It detects a missing `await` in two ways. It raises an error if the code uses it as if it were the result. And it
+    tells the replay when the code drops its last reference to it.
+    """
 
     __slots__ = ("_maker", "_request")
 
@@ -339,10 +343,10 @@ def _form_of_step(name: str, function: Any) -> Form | None:
 def _bind(
     place: Place, function: Any, args: Sequence[Any], keywords: dict[str, Any], instance: object
 ) -> tuple[Callable[[], Any], AddressableReference | None]:
-    """Bind a step's function to its arguments, so that each attempt gets fresh copies of them.
+    """Bind a step's function to its arguments, so that each attempt at the step gets fresh copies of the arguments.
 
     Returns:
-        A function that makes one attempt; and the actor that the step calls, or None.
+        A callable that runs the step's function once; and the actor that the step calls, or None.
     """
     callee = None
     if place is Place.CALL:

@@ -150,7 +150,7 @@ class WrittenEffects:
         self._timer: asyncio.TimerHandle | None = None
 
     def add(self, effect: Effect) -> None:
-        """Remember the outcome of a step's function until the actor's next commit, which contains it, is durable."""
+        """Keep a step's outcome in memory until it is durable. The outcome must be part of the actor's next commit."""
         self._effects.append((self._turns.activation.version + 1, effect))
         self._sweep_later()
 

@@ -84,7 +84,7 @@ class Engine:
 
     @property
     def backlog(self) -> int:
-        """How many steps and scheduled calls wait in memory for an actor."""
+        """How many steps and scheduled calls are waiting in memory for their turn to use an actor."""
         return self.turns.waiting + self.locks.waiting + self.deadlocks.probes.waiting.total()
 
     def _backlog_of(self, actor_type: str) -> int:

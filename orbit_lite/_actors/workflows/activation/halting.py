@@ -19,7 +19,11 @@ from orbit_lite.model.records import FAILED_RUN
 
 
 def mark_cancelled(host: RunWriter, run: RunRow, how: str) -> None:
-    """Set a run's row to the status "cancelled". `how` completes the message "run 'id' was ..."; no row is saved."""
+    """Set the status of `run` to "cancelled", without saving it.
+
+    Args:
+        how: the last words of the run's error message, "run 'id' was ...".
+    """
     reason = f"run {quote(run.id)!r} was {how}"
     run.advance(RunEvent.CANCEL)
     run.raised = ""

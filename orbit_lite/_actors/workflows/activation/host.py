@@ -153,9 +153,10 @@ class RunHost(RunWriter):
         return await work(call)
 
     async def save(self, write: Callable[[], None], *, is_durable: bool = False) -> None:
-        """Call `write`, which must neither read rows nor wait, and commit its changes.
+        """Call `write`, a function that changes the actor's rows, and commit its changes.
 
-        This takes a turn only if the actor is busy. With `is_durable`, also wait for the commit.
+        `write` must neither read rows nor wait. It is called at once if the actor is idle, and otherwise in a turn.
+        With `is_durable`, this method also waits until the commit is durable.
         """
         turns = self.turns
         is_idle = FAST and self.cell.mailbox.is_idle and not self.before_turn

@@ -44,7 +44,11 @@ class Inbox:
         host.open_work.append(self._emptying)
 
     def send(self, signal: Signal) -> None:
-        """Send a signal if the running method succeeds, from any thread. Raises OrbitError."""
+        """Put a signal into the actor's inbox, from which a later turn delivers it to the actor's runs.
+
+        The signal is delivered only if the actor's running method succeeds. It is dropped if the actor has no
+        unfinished run. Any thread may call this. Raises OrbitError.
+        """
         host = self._host
         signal.at = host.now()
         signal.came = host.arrival(current_call.get())
@@ -65,7 +69,10 @@ class Inbox:
             await self._host.turn(lambda _: self.distribute())
 
     async def distribute(self) -> None:
-        """Copy a batch of signals from the inbox to their runs, and arrange for the next batch. Call it in a turn."""
+        """Copy a batch of signals from the actor's inbox to the runs that are to receive them. Call it in a turn.
+
+        If signals remain in the inbox, a later turn is requested for the next batch.
+        """
         host = self._host
         self._emptying.clear()
         if not host.rows.inbox:

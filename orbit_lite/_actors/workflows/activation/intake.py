@@ -26,7 +26,7 @@ _UPKEEP_BYTES: Final = tuple(start.encode() for start in UPKEEP)
 
 
 def is_upkeep(call: ActorCall) -> bool:
-    """Return whether a call of WORKFLOW is the scheduled call that recovers, wakes or deletes a run."""
+    """Return whether a call of the system method WORKFLOW is a scheduled call to recover, wake or delete a run."""
     arguments = call.arguments
     if isinstance(arguments, tuple) or not is_scheduled(call.id):
         return False
@@ -69,7 +69,9 @@ class Intake:
         return self._launch_rounds(actor_type) > 0
 
     async def admit_launch(self, call: ActorCall) -> None:
-        """Delay a launch while the node is busy, for at most half of its remaining time.
+        """While the node is busy, delay a call that launches a workflow run.
+
+        The delay is at most half of the time that is left until the call's deadline.
 
         Raises:
             OrbitError: the launch was not executed.

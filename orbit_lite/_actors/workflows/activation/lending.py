@@ -45,7 +45,10 @@ async def next_ancestor(records: Records, run: RunRow) -> RunRow | None:
 
 
 async def nearest_ticket(records: Records, run: RunRow | None, queue: str) -> Ticket | None:
-    """Return a run's ticket for a queue, or else that of the run's nearest ancestor with such a ticket."""
+    """Return a run's ticket (its entry) in the named queue.
+
+    If the run has no ticket there, return the ticket of its nearest ancestor that has one, or else None.
+    """
     while run is not None:
         if run.ticket is not None and run.ticket.queue == queue:
             return run.ticket
@@ -66,8 +69,7 @@ def lender_in(ticket: Ticket) -> str:
 async def lend(host: RunHost, waiter: RunRow | None, actor: AddressableReference, run_id: str, key: str = "") -> None:
     """Offer the queue slots of the run `waiter` to another run for which it waits, and to that run's descendants.
 
-    This is needed if `waiter` has not started the other run itself. A run's own children may use its slots from the
-    start.
+    This is needed only if the other run is not a child of `waiter`. A child may always use its parent's slots.
 
     Args:
         actor: the actor of the other run.
@@ -88,9 +90,12 @@ async def lend(host: RunHost, waiter: RunRow | None, actor: AddressableReference
 
 
 def keep_lending(host: RunHost, waiter: RunRow, awaited: Awaited) -> Future[None]:
-    """Repeatedly offer a run's queue slots to the run that its step awaits, until the future is cancelled.
+    """Start a task that repeatedly offers the queue slots of the run `waiter` to the runs for which it waits.
 
-    Any thread may call this.
+    Return the task's future. Cancel that future to end the offers. Any thread may call this.
+
+    Args:
+        awaited: what a step of `waiter` is waiting for: another run, or an actor call that may itself wait for runs.
     """
 
     async def repeat() -> None:

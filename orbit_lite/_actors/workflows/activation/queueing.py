@@ -34,7 +34,10 @@ _SUSPECT_WAIT: Final = 60_000
 
 
 def _start_time(placement: Placement, now: int) -> int:
-    """Return when a new run may begin by its launch options `at` or `after`, in Unix ms. Raises OrbitError."""
+    """Return the start time, in Unix ms, that the launch option `at` or `after` sets for a new run.
+
+    Raises OrbitError if the option is invalid.
+    """
     at: object = placement.get("at")
     if at is None:
         return first_time(now, seconds_of(placement.get("after", 0.0), "after"), None, "")
@@ -154,7 +157,7 @@ class Queueing:
         self._host.rows.save(run)
 
     async def requeue_if_lost(self, run: RunRow) -> bool:
-        """Put a run back into its queue if the queue no longer knows that the run holds a slot.
+        """Put a run back into its queue if the run's row says that it holds a slot, but the queue has no such record.
 
         That can happen after a restore from a backup. Return whether the run must now wait for a slot.
         """
@@ -212,7 +215,10 @@ class Queueing:
         self._inbox.send(Signal(owner.signal, "null", run=owner.run))
 
     async def drop_claim(self, claim_id: str) -> None:
-        """Delete a slot request (the row of a queued workflow's call), and free its slot or its place in the queue."""
+        """Delete a slot request, and tell its queue to free the request's slot or its place in line.
+
+        When a run calls a workflow that has a queue, a slot request is the row that represents the call in that queue.
+        """
         claim = await self._host.rows.run(claim_id)
         if claim is None:
             return

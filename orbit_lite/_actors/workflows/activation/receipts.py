@@ -87,7 +87,10 @@ class Receipts:
                 version = max(saved.version, activation.version)
 
     async def left_by(self, run: RunRow) -> list[StepRow]:
-        """Return the step rows in the receipts that earlier executions of a run have left. Raises OrbitError."""
+        """Return the step rows that earlier executions of a run have saved in receipts. Raises OrbitError.
+
+        A receipt is a scheduled call that holds a step's row, because the run's actor was busy when the step committed.
+        """
         in_doubt = [transaction for transaction, uid in self.open.items() if uid == run.uid]
         if not in_doubt and self._uids_with_receipts is not None and run.uid not in self._uids_with_receipts:
             return []

@@ -59,7 +59,7 @@ class Recoveries:
         self._executions = Counter[tuple[AddressableReference, str]]()
 
     def add(self, actor: AddressableReference, run_id: str) -> None:
-        """Note that an execution begins. `remove` must follow."""
+        """Record that a run begins to execute in this actor system. Call `remove` when that execution ends."""
         self._executions[actor, run_id] += 1
 
     def remove(self, actor: AddressableReference, run_id: str) -> None:

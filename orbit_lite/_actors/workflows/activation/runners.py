@@ -76,7 +76,7 @@ class OtherRunners(Protocol):
     """The network interface by which a process asks other processes about the steps that they run."""
 
     def own_address(self) -> str:
-        """Return the text by which the others find this process; empty if it is not known yet."""
+        """Return the address at which other processes can reach this process, or "" if it is not known yet."""
 
     async def ask_runner(self, address: str, question: Question) -> Report:
         """Ask the process at `address` about a step that it has begun, and return its answer.
@@ -85,7 +85,10 @@ class OtherRunners(Protocol):
         """
 
     async def reach_peer(self, timeout: float) -> None:
-        """Return once another member has answered, or at once if there is none. Raises OrbitError."""
+        """Wait until any other member of the cluster answers a probe. Raises OrbitError if none answers.
+
+        Return at once if the cluster has no other member.
+        """
 
 
 class Runners:
@@ -107,7 +110,10 @@ class Runners:
         self._own = ""
 
     def own(self) -> str:
-        """Return the name of this process for a step's row, or "" if no other process could reach it."""
+        """Return the name by which a step's row records that this process runs the step.
+
+        Return "" if no other process could reach this process.
+        """
         if not self._own and self.others is not None:
             address = self.others.own_address()
             self._own = address and f"{self.incarnation} {address}"
@@ -140,7 +146,7 @@ class Runners:
         return Report()
 
     async def outcome(self, runner: str, question: Question) -> Report:
-        """Ask the process `runner` about a step until the function no longer runs, and return the last Report."""
+        """Poll the process `runner` until a step's function no longer runs there, and return its last answer."""
         while True:
             report = await self.ask(runner, question._replace(hold=self.hold))
             if not report.is_running:
@@ -152,8 +158,8 @@ class Runners:
         This is for a function that still runs there although its step has already ended, as after a cancellation.
 
         Args:
-            owners: the keys under which the task is listed in the dict `late` until the function ends. They are the
-                uids of the runs, and the ids of the runs' queue entries, that must wait for the function.
+            owners: who must wait for the function: the uids of runs, and the ids of those runs' queue entries. Until
+                the function ends, the dict `late` lists the task under each of these keys.
         """
 
         async def wait() -> None:
@@ -170,9 +176,10 @@ class Runners:
             self.late.setdefault(owner, []).append(task)
 
     async def patiently(self, request: Callable[[], Awaitable[_Result]], seconds: float) -> _Result:
-        """Repeat a request while it raises OrbitError. Raises TimeoutError after so many seconds without an answer.
+        """Call `request` again and again while it raises OrbitError, and return its result.
 
-        A pause of this process does not count, since no answer could reach it meanwhile.
+        Raises TimeoutError if there is no result after `seconds`. Time during which this process was suspended does not
+        count, since no answer could reach it meanwhile.
         """
 
         async def repeat() -> _Result:

@@ -67,6 +67,6 @@ class Slots:
             self.locks.leave(self._callees.pop(), self)
 
     def leave(self) -> None:
-        """Give up all slots."""
+        """Release all admission slots (permissions to use an actor) that this attempt at a step holds."""
         self.leave_callees()
         self.turns.leave(self.own, self)

@@ -76,9 +76,9 @@ class Stops:
         await self._receipts.commit_call(self.call_for(stop), ChangeSet(()))
 
     async def load(self, run_id: str) -> Stop | None:
-        """Load and return a run's unapplied stop, which an earlier activation may have saved, or return None.
+        """Return a run's cancellation or termination that is saved but not applied yet, or None. Raises OrbitError.
 
-        Call it in a turn. Raises OrbitError.
+        An earlier activation of the actor may have saved it, so the store is searched too. Call this in a turn.
         """
         host = self._host
         read_calls = partial(host.records.recorded, host.reference, _NAME + run_id)

@@ -38,16 +38,16 @@ class Suspects:
         return suspect in self._line and next(iter(self._line)) is not suspect
 
     def clear(self, suspect: object) -> None:
-        """Remove a run from the waiting line after a short delay, because one of its steps has ended without a crash.
+        """Stop suspecting a run of having crashed a node, because one of its steps has ended without a crash.
 
-        The run is then no longer suspected of crashing nodes. The delay leaves time to save that step before the next
-        run in line begins, since that run may crash the node.
+        Suspected runs wait in a line, and execute one at a time. This run leaves the line only after a short delay. The
+        delay leaves time to save its step before the next run begins, since that run may crash the node.
         """
         if suspect in self._line:
             asyncio.get_running_loop().call_later(_TIME_TO_SAVE, self.leave, suspect, context=Context())
 
     def leave(self, suspect: object) -> None:
-        """Take a suspect out of line, if it is there."""
+        """Remove a run from the waiting line of runs that may have crashed a node. Do nothing if it is not in line."""
         if suspect not in self._line:
             return
         had_turn = not self.must_wait(suspect)

@@ -43,7 +43,10 @@ class Waiters:
         call.awaited = run_id
 
     def tell_end(self, run: RunRow, *, is_durable: bool) -> None:
-        """Answer the callers that wait for a run that has ended. If the end is not durable yet, they must ask again."""
+        """Answer the callers that are waiting for the end of `run`, which has now ended.
+
+        If the run's end is not durable yet, the callers get no result, and are told to ask again.
+        """
         for answer in self.by_run.get(run.id, ()):
             give_answer(answer, run.view() if is_durable else None)
 

@@ -48,7 +48,7 @@ class RunWriter:
         self.record(LaterCall(name, to or self.reference, WORKFLOW, render_arguments(arguments), due))
 
     def schedule_wake(self, run_id: str, due: int) -> None:
-        """Schedule a run's wake-up call for a time. With 0, cancel the run's scheduled call."""
+        """Schedule a call that wakes a run at the time `due`. If `due` is 0, cancel the run's scheduled call."""
         if due:
             self.record(self.wake(run_id, due))
         else:
@@ -63,7 +63,7 @@ class RunWriter:
         self.record(self.wake(run_id, due, is_computed=True))
 
     def wake(self, run_id: str, due: int, *, is_computed: bool = False) -> LaterCall:
-        """Return the scheduled call that wakes a run."""
+        """Build a call that wakes a run at the time `due`. The call is returned, and is not scheduled yet."""
         arguments = render_arguments(["wake", run_id]) + (COMPUTED if is_computed else "")
         return LaterCall(run_call_name(run_id), self.reference, WORKFLOW, arguments, due)
 

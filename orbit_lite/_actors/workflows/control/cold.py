@@ -91,9 +91,9 @@ class ColdCalls:
         return RunWriter(self._engine, actor_type, activation, self._records, RunRows(activation, self._records))
 
     async def answer(self, call: ActorCall) -> RunView | None:
-        """Serve a call for an actor that is not in memory here, or return None if it needs an activation.
+        """Try to serve a call about a run without activating the run's actor, and return the run's state.
 
-        Raises OrbitError.
+        Return None if the call can be served only by an active actor. Raises OrbitError.
         """
         name, _, operation = call.method.partition("$")
         if operation not in ("start", "status", "wait"):
@@ -168,7 +168,10 @@ class ColdCalls:
         return queue.name if queue is not None and queue.name in self._engine.batcher.long_queues else None
 
     async def _launch_in_order(self, call: ActorCall, actor_type: ActorDefinition, workflow: Method) -> RunView | None:
-        """Launch a run without an activation. Later launches on the same actor wait, as they would in its mailbox."""
+        """Try to launch a run without activating its actor. Return None if the launch needs an activation.
+
+        Later launches on the same actor wait for this launch, as they would in the actor's mailbox.
+        """
         actor = call.reference
         if actor in self._launches:
             return await _attempt(call, asyncio.shield(self._launches[actor]))
@@ -271,7 +274,9 @@ class _Launch:
         self._reported: asyncio.Future[None] = self._loop.create_future()
 
     async def save(self, call: ActorCall) -> RunView | None:
-        """Create the actor with its run, and return the run's view, or None if the store has refused the creation.
+        """Save the new actor with its first run, and return the run's state as it is sent to the caller.
+
+        Return None if the store has refused to create the actor.
 
         Raises:
             OrbitError: it is unknown whether the run was saved.

@@ -49,7 +49,12 @@ class Dequeuing:
         return TicketEvent.BEGIN if run.has_ticket(ticket) else TicketEvent.END
 
     async def check(self, run: RunRow) -> None:
-        """Make sure that a queued run is in its workflow's current queue, or begin it if it need not wait any more."""
+        """Bring a queued run up to date with the queue that the deployed code declares for its workflow.
+
+        If the run is in that queue already, report it to the queue again, and schedule the next check. If the workflow
+        now has a different queue, move the run there. If the workflow has no queue any more, begin the run. A run with
+        a delayed start is queued or begun only once its start time has come.
+        """
         if run.is_delayed:
             await self._end_delay_if_due(run)
             return

@@ -130,12 +130,12 @@ class Workflows:
                 await asyncio.sleep(0)
 
     async def lend(self, call: ActorCall, actor: AddressableReference, run_id: str) -> None:
-        """Let one run share its queue slots with another run that it waits for, so that a full queue cannot deadlock.
+        """Let a run lend its queue slots to another run for which it waits. Raises OrbitError.
 
-        Raises OrbitError.
+        Otherwise the two runs could deadlock: the lender would hold a slot that the borrower needs in order to begin.
 
         Args:
-            call: a call that waits for the borrowing run on this node.
+            call: the call that is waiting on this node for the borrowing run.
             actor: the actor of the lending run.
             run_id: the id of the lending run.
         """
@@ -148,20 +148,26 @@ class Workflows:
     # ------------------------------------------------------------ draining
 
     def begin_no_steps(self) -> None:
-        """Let the running steps end, and begin no others. New runs are still saved."""
+        """Stop beginning workflow steps, because the node drains.
+
+        Steps that are running may finish, and newly launched runs are still saved.
+        """
         self.engine.is_draining = True
         self.engine.effects.is_draining = True
         for execution in self._executions():
             execution.notifications.notify()
 
     async def finish_steps(self, timeout: float, move: _Move | None) -> tuple[int, int]:
-        """After `begin_no_steps`, wait until the running steps are saved, and cut off those that take longer.
+        """During a drain, wait until the running steps are saved. Stop the steps that still run after `timeout`.
+
+        Call `begin_no_steps` first.
 
         Args:
-            move: gives actors to other nodes, if there are any for them.
+            move: moves the given actors to other nodes, if any node can host them. It is called with the actors whose
+                runs are waiting to continue on another node.
 
         Returns:
-            How many runs have finished their steps, and how many were cut off.
+            How many runs have finished their steps, and how many were stopped in the middle of a step.
         """
         awaited = [execution for execution in self._executions() if execution.has_attempts]
         with suppress(TimeoutError):

@@ -56,7 +56,10 @@ class LazyWorkflows:
         return self.loaded is not None and self.loaded.is_awaited(cell)
 
     def drain(self) -> None:
-        """Begin no more steps, and send waiting callers to other nodes. This also holds if the engine loads later."""
+        """Begin no more steps, because the node shuts down, and make callers wait for their runs on other nodes.
+
+        If the workflow engine is not loaded yet, it starts in this mode once it is loaded.
+        """
         self._is_draining = True
         if self.loaded is not None:
             self.loaded.drain()

@@ -144,9 +144,9 @@ class Operations:
         return self._spreading.spread(call, stop, view)
 
     def _answer_stop(self, call: ActorCall, run: RunRow, action: Action, *, is_own_call: bool) -> RunView:
-        """Return the run's view in answer to a cancellation or termination (a stop).
+        """Return the run's state as the answer to a request to cancel or terminate the run.
 
-        Also arrange for the stop to reach the descendant runs, which happens only after the stop is saved.
+        Also arrange for the request to be forwarded to the run's descendants once it is saved.
         """
         host = self._host
         if call.transaction is not None or scope_of(host.engine.system) is not None:
@@ -161,7 +161,7 @@ class Operations:
             self._services.waiters.add(call, run.id)
 
     async def _status(self, run: RunRow) -> RunView:
-        """Return the view of a run, with an up-to-date message (`problem`) on what the run waits for."""
+        """Return a run's state for a caller, with an up-to-date message (`problem`) on what the run waits for."""
         services = self._services
         if run.status is RunState.QUEUED:
             return {**run.view(), "problem": await services.queueing.problem(run)}
@@ -332,7 +332,11 @@ async def expire(host: RunWriter, run: RunRow, *, has_state: bool) -> bool:
 
 
 def expect_run(actor: AddressableReference, run: RunRow | None, request: RunRequest, method: str | None) -> RunRow:
-    """Return `run` if it exists, belongs to `method`, and the caller may see it. Otherwise raise OrbitError."""
+    """Check that a request may access `run`, and return `run`. Raises OrbitError otherwise.
+
+    The run must exist. If `method` is set, the run must belong to the workflow of that name. If `request.launcher` is
+    set, that caller must have launched the run.
+    """
     if request.launcher is not None:
         _check_launcher(run, request.launcher)
     if run is None or run.is_claim:

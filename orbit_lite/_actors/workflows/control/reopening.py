@@ -25,7 +25,7 @@ RowChange = tuple[StepRow, StepRow | None]
 
 
 def refusal(problem: str) -> InvocationFailed:
-    """Return the error for a retry that cannot be made."""
+    """Return the error with which a request to retry a run is refused. `problem` is its message."""
     return InvocationFailed(problem, code=Status.FAILED_PRECONDITION)
 
 
@@ -163,11 +163,11 @@ def _plan(run: RunRow, rows: Sequence[StepRow], now: int, retry: Retry) -> tuple
 
 
 def _as_spare(row: StepRow, now: int, retry: Retry) -> StepRow | None:
-    """Return the row that replaces a cleanup row when a failed run is retried, or None if the row is to be deleted.
+    """Return what a retry of a failed run keeps of a cleanup row: a replacement row, or None to delete the row.
 
-    A cleanup row was written after the run's failure began. The rows of steps and of received signals are kept, and
-    flagged as *spare*. The retried code need not request a spare row. If it does request the same step or signal, it
-    gets that row.
+    A cleanup row is any row that was written after the run began to fail. The retry keeps such a row if it records a
+    step or a received signal, and flags it as *spare*. The retried code may skip a spare row. If the code does request
+    the same step or signal again, the request is matched with that row.
     """
     if not row.is_work and not row.result:
         return None
@@ -237,9 +237,10 @@ def _has_failed(row: StepRow) -> bool:
 
 
 def _asked_at(row: StepRow) -> int:
-    """Return the position in the run at which the workflow's code has requested the step in `row`.
+    """Return at which position in the run's sequence of outcomes the workflow's code requested the step in `row`.
 
-    Release 0.2.0 did not save the position. For its rows, return the latest possible position, or 0 without an outcome.
+    Release 0.2.0 did not save that position. For a row of that release, return the latest possible position if the step
+    has an outcome, and otherwise 0.
     """
     if row.branch:
         return row.after

@@ -82,7 +82,10 @@ class Retrying:
             locate_failure(run, rows, replay)
 
     async def _refuse_if_in_vain(self, run: RunRow, rows: Sequence[StepRow], changes: Sequence[RowChange]) -> None:
-        """Raise InvocationFailed if the code would fail again with the changed rows, without running any step."""
+        """Raise InvocationFailed if a retry of a failed run would fail again before it runs any step.
+
+        To find out, the workflow's code is replayed against `rows` with the retry's `changes` applied.
+        """
         replacements = {old.number: new for old, new in changes}
         changed_rows = [replacements.get(row.number, row) for row in rows]
         retried = replace(run, retried=self._host.now())

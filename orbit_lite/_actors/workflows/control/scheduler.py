@@ -132,13 +132,16 @@ class Scheduler:
         self._followed = 0
 
     def start(self) -> None:
-        """Begin to time the schedules of all registered actor types, and of types that are registered later."""
+        """Start the background tasks that launch periodic workflows when they are due.
+
+        This covers all registered actor types, and also the types that are registered later.
+        """
         self._spawn(self._cancel_removed(), "removed schedules")
         self._catalog.watchers[self._follow_new_types] = None
         self._follow_new_types()
 
     async def close(self) -> None:
-        """Start no more runs."""
+        """Cancel the scheduler's background tasks, so that this node starts no more periodic runs."""
         self._catalog.watchers.pop(self._follow_new_types, None)
         await self._tasks.cancel()
 
@@ -161,7 +164,7 @@ class Scheduler:
                 self._watch = self._spawn(self._deploys.run(is_alone=self._is_alone), "watch over paused runs")
 
     def _has_queues(self) -> bool:
-        """Return whether this node or another member declares a queue."""
+        """Return whether the code of this node, or of another node of the cluster, declares a workflow queue."""
         if QUEUE_TYPE in self._catalog.types:
             return True
         return any(QUEUE_TYPE in member.node.capabilities.addressable_types for member in self._members())

@@ -88,7 +88,7 @@ async def new_run(
 
 
 def add_new_run(host: RunWriter, run: RunRow) -> None:
-    """Write the rows of a new run."""
+    """Add a new run's row, and its tracing context if it has one, to the actor's uncommitted changes."""
     host.rows.add(run)
     if run.trace and host.engine.is_upgraded():  # an earlier release would never delete it
         host.rows.save_trace(run)
@@ -108,7 +108,7 @@ async def _trace_of(records: Records, parent: Parent | None) -> str:
 
 
 class Starter:
-    """Creates the runs of one activation."""
+    """Creates the workflow runs of one active actor."""
 
     def __init__(self, host: RunHost, queueing: Queueing, executions: Executions) -> None:
         self._host = host

@@ -198,7 +198,10 @@ class Steering:
     # ------------------------------------------------------------ parents and children
 
     async def start_child(self, start: StartChild) -> None:
-        """Start or retry a child run on this actor, and make sure that its parent is told of its end."""
+        """Start or retry a child run on this actor, and register its parent to be notified when the child ends.
+
+        If the child has ended already, the notification is scheduled at once.
+        """
         await self._services.stops.load(start.run_id)
         try:
             run = await self._started_child(start)
@@ -241,8 +244,9 @@ class Steering:
 def _add_parent(run: RunRow, child_id: str, parent: Parent) -> None:
     """Register a parent run that must be told when `run` ends.
 
-    If an idempotency key has led the parent to an existing run, that run's id differs from `child_id`. The run then
-    keeps its own parent, and lists the new parent in `followers`.
+    `child_id` is the id under which the parent has tried to start its child. Normally that is the id of `run`. But the
+    parent may have used an idempotency key for which a run with another id exists already. In that case `run` keeps its
+    original parent, and the new parent is added to `run.followers`.
     """
     if run.id == child_id:
         run.parent = parent

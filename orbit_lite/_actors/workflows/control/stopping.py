@@ -138,7 +138,7 @@ class Spreading:
                         break
 
     def _cancel_row(self, rows: list[StepRow], came: int) -> StepRow:
-        """Build, without saving it, the step row that would record the run's cancellation after `rows`."""
+        """Build a step row that records a run's cancellation, numbered to follow `rows`. The row is not saved."""
         row = StepRow(StepKind.CANCEL, "cancel", 1, rows[-1].number + 1, at=self._host.now(), came=came)
         row.by_structure = self._host.engine.is_upgraded()
         return row

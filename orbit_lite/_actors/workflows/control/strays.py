@@ -109,9 +109,10 @@ class Strays:
 
     @property
     def are_awaited(self) -> bool:
-        """Whether a drain should wait for the steps whose actors have left this process.
+        """Whether a draining node should keep waiting for steps that remain here after their actors have left.
 
-        It should while such a step still runs, or has an outcome and the node still has its lease.
+        It should wait while the function of such a step still runs. If the node still has its lease, it should also
+        wait while it holds the unsaved outcome of such a step.
         """
         has_lease = self._shared.ownership.permit() is not None
         return any(has_lease or effect.task is not None for _, effect in self._all())

@@ -181,9 +181,10 @@ class _Edit(RunWriter):
             self.drop_claims_soon(run)
 
     async def _empty_inbox(self) -> RunView | None:
-        """Delete the undelivered signals in the actor's inbox, if the actor has no unfinished run to receive them.
+        """Delete a batch of the signals in the actor's inbox, if the actor has no unfinished run to receive them.
 
-        Return None if the actor has such a run, or if signals remain in the inbox.
+        Return a placeholder answer if the inbox is now empty. Return None if the actor has an unfinished run, or if
+        signals remain in the inbox.
         """
         if open_in(self.activation.buffer.header(RUNS)):
             return None
@@ -191,7 +192,10 @@ class _Edit(RunWriter):
         return None if self.rows.inbox else _DONE
 
     async def commit(self) -> None:
-        """Save what has changed. Raises CommitRefused if another node was faster, or another OrbitError."""
+        """Commit the collected changes to the actor's runs, if there are any.
+
+        Raises CommitRefused if another node has changed the actor first. May also raise another OrbitError.
+        """
         if not self.activation.has_written():
             return
         claimed = await self.records.claim(self.reference)

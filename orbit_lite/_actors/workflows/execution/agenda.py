@@ -109,7 +109,7 @@ class Agenda:
         return None
 
     def take_out(self, step: Request) -> None:
-        """Remove a step from the heap of steps, even if it is not the first."""
+        """Remove a step from the heap of steps that wait to begin, wherever in the heap it is."""
         self.steps[:] = sorted(entry for entry in self.steps if entry[2] is not step)
 
 

@@ -74,7 +74,7 @@ class _Unsaved(SerializationError):
     """The step has run, and its result cannot be saved. Another attempt would only repeat its effect."""
 
     def as_public(self) -> SerializationError:
-        """Return the exception for the workflow, the log and the saved traceback."""
+        """Return this internal error as a SerializationError, to show to the workflow's code and in logs."""
         public = SerializationError(self.message)
         public.__cause__ = self.__cause__
         return public
@@ -208,7 +208,10 @@ class StepAttempt(ABC):
         """Return whether an exception from `_perform` is a failure of the step, rather than of its actor or node."""
 
     async def _after_commit(self) -> None:  # noqa: B027  # only steps with actors have a commit of their own
-        """Finish any work that must follow the step's commit, before the step counts as ended. A hook."""
+        """Do any work that must follow the step's commit before the step counts as ended.
+
+        The base class does nothing. Subclasses may override this method.
+        """
 
     def _outage_pause(self, error: BaseException) -> int:
         """Return the minimum pause in ms before the next attempt if the cluster has caused `error`, or else 0."""
@@ -245,11 +248,15 @@ class StepAttempt(ABC):
 
     @property
     def is_in_backlog(self) -> bool:
-        """Whether the step waits for an actor before it begins."""
+        """Whether the step cannot begin yet because it waits for an actor to be free or a child run to start."""
         return self._waits_for_child
 
     def _is_wanted(self) -> bool:
-        """Return whether the step may still begin on this node, after it has had to wait."""
+        """Return whether the step may still begin on this node. Check this after the step has had to wait.
+
+        It may not if the node drains, if the run may have an unread cancellation, or if the workflow's code no longer
+        awaits the step.
+        """
         if self._host.engine.is_draining or self._progress.waiting.has_unread_cancel:
             return False
         return self._progress.is_pending(self.request)
@@ -336,7 +343,7 @@ class StepAttempt(ABC):
         return row
 
     def _write(self, row: StepRow) -> None:
-        """Write the step's next row in the running turn."""
+        """Replace the step's row by `row`, as a part of the running turn's changes."""
         self._host.rows.save_step(self._ledger.run, row, self._row or self.request.row)
         self._row = row
 
@@ -391,10 +398,13 @@ class StepAttempt(ABC):
             await self._let_run_look()
 
     async def _write_failure(self, error: BaseException, _: ActorCall) -> bool:
-        """Write the step's row as failed, or as due for another attempt. This runs in a turn of the run's actor.
+        """Record a failed attempt in the step's row: the step has failed for good, or is to be tried again later.
+
+        This runs in a turn of the run's actor.
 
         Returns:
-            False if the run must first handle an event that arrived before the failure; otherwise True.
+            False if nothing was written because the run must first handle an event, such as a cancellation, that
+                arrived before the failure. Otherwise True.
         """
         request = self.request
         now = self._host.now()
@@ -499,7 +509,7 @@ class StepAttempt(ABC):
             return False
 
     def _put_off(self, error: BaseException, calls: list[MadeCall], *, now: int, pause: int) -> None:
-        """Schedule the step again after `pause` milliseconds, without counting the failed attempt."""
+        """Schedule the step again after `pause` milliseconds. The failed attempt uses up none of its retries."""
         row = self._postpone(error, calls, attempts=self._number - 1, due=now + pause)
         facts = str(self._host), quote(self._ledger.run.id), self.request, pause / 1000, row.problem
         _log.info("%s, run %s: the %s is tried again in %.1f s: %s", *facts)

@@ -35,7 +35,7 @@ class ChildWatch:
     This finds children that have ended without the parent being told, and children whose start has failed.
 
     Args:
-        problem: the message on a stuck child that the run's previous check has saved, or "".
+        problem: a message that says why a child is stuck, as saved by the previous check; or "".
     """
 
     def __init__(self, services: Services, notifications: Notifications, problem: str) -> None:
@@ -46,7 +46,10 @@ class ChildWatch:
         self.troubled: list[Request] | None = None
 
     async def update(self, ledger: Ledger, children: Collection[Request], now: int) -> None:
-        """Check on a run's open children if a check is due or was requested, and update `problem`."""
+        """Read the rows of a run's unfinished children, if the periodic check is due or a check was requested.
+
+        This also updates `problem`, the message that says why a child is stuck.
+        """
         run = ledger.run
         if not children:
             run.look = 0

@@ -84,10 +84,12 @@ class Claims:
         return [ChildRun(actor, claim.method, claim.id, signal="", key="") for claim in claims if claim is not None]
 
     async def update(self) -> None:
-        """Update the queue rows of the run's calls of workflows that have a queue, one batch of calls at a time.
+        """Create and delete the slot requests for one batch of the run's calls of queued workflows.
 
-        A call that has begun gets a slot request: a row with which it waits in that queue. The slot request of a call
-        that has ended is deleted. The caller must have written the outcomes of all steps before. Raises OrbitError.
+        When a run calls a workflow that has a queue, the call waits in that queue with a row, its slot request. That
+        row is created here if the call has begun, and deleted if the call has ended.
+
+        Write the outcomes of all steps before you call this method. Raises OrbitError.
         """
         await self._host.saved()  # the lender of a new slot request is read from the store
         await self._host.turn(self._update)

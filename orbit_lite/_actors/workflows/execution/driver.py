@@ -57,14 +57,16 @@ _ATTEMPTS: Final[dict[Place, type[StepAttempt]]] = {
 
 
 class Driver:
-    """Runs the loop that serves a workflow's code: it saves requests, begins steps and delivers outcomes.
+    """Runs the main loop of one execution of a workflow run.
+
+    The loop saves the requests of the workflow's code, begins the requested steps, and delivers their outcomes.
 
     Args:
-        progress: runs the code and saves outcomes.
-        child_watch: checks on children while the run waits.
-        under_way: the set in which each attempt is listed while it runs.
+        progress: runs the workflow's code and saves outcomes.
+        child_watch: checks on child runs while the run waits.
+        under_way: the set in which each attempt at a step is listed while it runs.
         leave: removes the execution from its actor's list, so that the next event begins a new execution.
-        since: when the run began to run.
+        since: when the run last started or resumed running, in Unix milliseconds.
     """
 
     def __init__(
@@ -89,7 +91,10 @@ class Driver:
         self._agenda = progress.waiting.agenda
 
     async def drive(self) -> bool:
-        """Serve the code's requests. Return True once the code has stopped, or False if the run is to leave memory."""
+        """Run the workflow's code, and carry out the steps and waits that it requests.
+
+        Return True once the code has stopped. Return False if the run is to be unloaded from memory before that.
+        """
         progress = self.progress
         replay = self._ledger.replay
         ledger = self._ledger
@@ -238,7 +243,11 @@ class Driver:
             self._stops.apply_soon(stop)
 
     def interrupt(self, numbers: set[int]) -> None:
-        """Cancel the attempts at the steps with these row numbers, before the code has seen the run's cancellation."""
+        """Cancel the running attempts at the steps with these row numbers, because the run is being cancelled.
+
+        This stops the steps early, before the workflow's code receives the cancellation. Do nothing if the run has
+        already read its cancellation.
+        """
         if not self.progress.waiting.has_unread_cancel:
             return
         with_effect = {attempt.request for attempt in self._under_way if attempt.has_outside_effect}
@@ -275,7 +284,10 @@ class Driver:
     # ------------------------------------------------------------ signals and times
 
     async def _take_event(self, _: ActorCall) -> None:
-        """Write the unsaved rows, and then take the earliest signal or timeout, if any. It runs in a turn."""
+        """Write the run's unsaved step rows, and then the row for its earliest undelivered signal or timeout, if any.
+
+        This runs in a turn of the run's actor.
+        """
         host = self._host
         ledger = self._ledger
         run = self._run
@@ -349,7 +361,10 @@ class Driver:
         return await self._notifications.wait_at_most(steps * (_BUSY_STAY_PER_STEP if is_busy else _STAY_PER_STEP))
 
     def _write_waiting(self, due: int, *, had_child_problem: bool) -> None:
-        """Write into the run's row what the run waits for."""
+        """Write the run's row with the status "waiting", and schedule the run's wake-up for the time `due`.
+
+        The row also records what the run waits for: signals, child runs, or the retry of a step.
+        """
         host = self._host
         ledger = self._ledger
         run = self._run

@@ -172,7 +172,10 @@ class Ending:
         self._leave()
 
     def _mark_outcome(self, replay: Replay) -> BaseException | None:
-        """Set the run's status and result from how its code has ended. Return the exception if the run has failed."""
+        """Set the run's final status and result, now that the workflow's code has returned, raised or been cancelled.
+
+        Return the exception if the run has failed, or else None.
+        """
         run = self._run
         if replay.misuse is None and replay.main.cancelled():
             mark_cancelled(self._host, run, "cancelled")

@@ -46,7 +46,7 @@ _MAX_RECEIPTS_PER_TURN: Final = 8
 
 
 class Origin(Enum):
-    """Why an execution begins."""
+    """The reason why a workflow run is loaded into memory and executed."""
 
     #: The run has no steps yet.
     NEW = auto()
@@ -124,7 +124,7 @@ class Execution:
 
     @property
     def since(self) -> int:
-        """When the run last began to run."""
+        """When the run last started or resumed running, in Unix milliseconds."""
         return self._since if self._driver is None else self._driver.since
 
     @property
@@ -162,7 +162,10 @@ class Execution:
         return self._driver is None or not self._driver.progress.ledger.unsaved
 
     def interrupt(self, numbers: set[int]) -> None:
-        """Cancel the attempts at the steps with these row numbers, before the code has seen the run's cancellation."""
+        """Cancel the running attempts at the steps with these row numbers, because the run is being cancelled.
+
+        This stops the steps early, before the workflow's code receives the cancellation.
+        """
         if self._driver is not None:
             self._driver.interrupt(numbers)
 
@@ -213,9 +216,10 @@ class Execution:
         host.deactivate_if_unused()
 
     async def _load(self, rows: list[StepRow], _: ActorCall) -> bool:
-        """Read the run into `self.run` and its steps into `rows`. Return True if loading needs another turn.
+        """Read the run's row into `self.run`, and its step rows into `rows`. This runs in a turn of the run's actor.
 
-        `self.run` stays None if the run must not continue here.
+        Return True if loading is unfinished, so that this method must be called again in a later turn. `self.run` stays
+        None if the run must not execute now, as when it has ended or is queued.
         """
         host = self._host
         services = self._services

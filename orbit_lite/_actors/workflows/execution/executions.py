@@ -30,7 +30,7 @@ class Executions:
         services.host.open_work.append(self.by_run)
 
     def begin(self, run_id: str, origin: Origin = Origin.WOKEN) -> None:
-        """Begin an execution, unless the run has one. Any thread may call this."""
+        """Load a run into memory and begin to execute it, unless it is in memory already. Any thread may call this."""
         host = self._host
         if not host.is_on_loop:
             host.loop.call_soon_threadsafe(self.begin, run_id, context=Context())
@@ -47,9 +47,9 @@ class Executions:
         self._host.engine.telemetry.run_changed(self._host.reference, run)
 
     def wake(self, run_id: str, *, origin: Origin = Origin.WOKEN, signal: str = "") -> None:
-        """Wake a run: notify its execution, or begin one. Call it in a turn.
+        """Wake a run if it is in memory, or else load it and begin to execute it. Call this in a turn of its actor.
 
-        With `signal`, the run also looks for a signal of that name.
+        With `signal`, the run also checks whether a signal of that name has arrived.
         """
         host = self._host
         execution = self.by_run.get(run_id)
@@ -120,7 +120,11 @@ class Executions:
         return None
 
     def close(self) -> None:
-        """Stop all executions. If the actor can still commit, the runs continue at once on the actor's next node."""
+        """Stop executing all of the actor's runs, because its activation ends.
+
+        If the actor can still commit, a wake-up call is saved for each run that was running. Those runs then continue
+        at once on the node that activates the actor next.
+        """
         for run_id, execution in list(self.by_run.items()):
             if not self._host.turns.commits.is_alive:
                 execution.tasks.fail()

@@ -92,9 +92,10 @@ class _ClusterAttempt(StepAttempt):
 
     @abstractmethod
     async def _run_admitted(self) -> None:
-        """Run the step, now that it has an admission slot: the permission to use its actor; see `Slots`.
+        """Run the step, now that it holds an admission slot.
 
-        Raises _NoSlot if the step calls another actor that has no free slot, and must first wait for one.
+        Only a limited number of steps may use an actor at once, and a slot is the permission to do so; see `Slots`.
+        Raises _NoSlot if the step calls another actor whose slots are all taken. The step must then wait for one.
         """
 
     async def _perform(self) -> None:
@@ -115,9 +116,9 @@ class _ClusterAttempt(StepAttempt):
                 self._slots.leave()
 
     async def _admit(self) -> bool:
-        """Wait until the next actor that the step needs admits the step. Return whether the step may still begin.
+        """Wait for an admission slot: the step's permission to use the next actor that it needs.
 
-        Raises OverloadedError.
+        Return whether the step may still begin after that wait. Raises OverloadedError.
         """
         self._waits_for_slot_of = self._slots.wanted or self._slots.own
         waiting_steps = self._host.engine.waiting_steps
@@ -303,7 +304,7 @@ class _Transacting(_ClusterAttempt):
         """Write the step's result inside the step's transaction, so that both are committed together."""
 
     def _prepare(self, transaction: LocalRun) -> None:
-        """Configure the transaction before each try of the step's function."""
+        """Make the step's transaction commit through `_commit`. This runs before each try of the step's function."""
         transaction.save = partial(self._commit, transaction.outside)
 
     @property

@@ -103,7 +103,7 @@ class Ledger:
         return child_id(self.run, request.name, request.count)
 
     def attempt_of(self, request: Request) -> tuple[str, str, int, int]:
-        """Return a key that identifies the next attempt at a step, including the step's arguments."""
+        """Return a key that identifies the next attempt at a step. It includes a digest of the step's arguments."""
         row = request.row
         if row is None:
             return self.name_of(request), request.digest, 0, 0
@@ -203,11 +203,11 @@ class Ledger:
             request.due = row.due
 
     def confirm(self, request: Request) -> None:
-        """Record that a step's commit has ended, if the workflow's code has got the step's outcome before the commit.
+        """Record that a step's commit has finished. This is for a step whose outcome the code got before the commit.
 
-        The step is removed from `line`, the queue of outcomes, so that later outcomes can be delivered. The step's
-        outcome counts as delivered only now, and not when the code got it. That matters to `date`, which backdates the
-        outcomes that arrive while an earlier outcome awaits delivery.
+        Until now, the step has stayed in `line`, the queue of outcomes, and has blocked the later outcomes. It is now
+        removed, and only from now on does its outcome count as delivered. The method `date` needs that time, because it
+        backdates any outcome that arrives while an earlier outcome is undelivered.
         """
         del self.line[request]
         self._delayed = range(self._delayed.start, self.host.now())
@@ -263,7 +263,7 @@ class Ledger:
         self._write_outcome(None, row, signal.came or signal.at)
 
     def write_timeout(self, request: Request) -> None:
-        """Write that the time of a sleep or a wait is up."""
+        """Write the row which records that a sleep has ended, or that a wait for a signal has timed out."""
         self._write_outcome(request, self.row_for(request, _COMPLETE), request.due)
 
     def write_signal(self, request: Request, signal: Signal) -> None:
@@ -313,7 +313,10 @@ class Ledger:
         return len(self.unsaved)
 
     def write_rows(self) -> None:
-        """Write as many unsaved outcomes and requests as fit into the turn, and start or cancel their child runs."""
+        """Write the rows for the run's unsaved requests and outcomes, as many as fit into one turn's size limit.
+
+        If such a row starts or cancels a child run, the call that does so is scheduled too.
+        """
         if self.line:  # a request that seems new or cancelled may have an outcome by now
             return
         count = self.fitting() if len(self.unsaved) > 2 else 2  # any two fit
@@ -349,7 +352,7 @@ class Ledger:
         self.lone = None
 
     def write_runner(self, row: StepRow, runner: str) -> None:
-        """Save in an open step's row which process runs the step; "" for none."""
+        """Record in an unfinished step's row the name of the process that runs the step, or "" if none does."""
         row.runner = runner
         self.host.rows.save_step(self.run, row, None)
 
@@ -383,7 +386,7 @@ class Ledger:
         return row, earlier
 
     def _renew_row(self, request: Request, event: StepEvent) -> _RowChange:
-        """Replace `request.row` by a new row for the state after `event`. Return the new row and the old row."""
+        """Replace `request.row` by a row that shows the request's state after `event`. Return (new row, old row)."""
         earlier = request.row
         row = self.row_for(request, event)
         row.due = request.due

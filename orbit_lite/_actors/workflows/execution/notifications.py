@@ -29,7 +29,7 @@ class Notifications:
             self._woken.set_result(None)
 
     def wait(self) -> Awaitable[None]:
-        """Wait for the next `notify`."""
+        """Return an awaitable that completes when `notify` next wakes the run's execution."""
         self._woken = asyncio.Future(loop=self._loop)
         return self._woken
 

@@ -108,7 +108,11 @@ class Progress:
             pass
 
     def take_requests(self) -> None:
-        """Collect the requests that the code has made or cancelled: update the agenda, and queue their rows."""
+        """Process the requests, such as steps and timers, that the workflow's code has newly made or cancelled.
+
+        New requests are added to the agenda, the index of pending requests, and cancelled requests are removed from it.
+        Requests whose rows must be written are queued in `ledger.unsaved`.
+        """
         ledger = self.ledger
         replay = self._replay
         unsaved = ledger.unsaved

@@ -25,7 +25,10 @@ _MAX_PAUSE = 0.5
 
 
 class ChildNotStarted(Exception):
-    """A step cannot begin because the start of an earlier child run has failed. This counts as no attempt."""
+    """Raised if a step cannot begin because a child run, requested before the step, has failed to start.
+
+    This uses up none of the step's retries.
+    """
 
 
 @dataclass(slots=True)
@@ -100,7 +103,10 @@ class ChildStarts:
                     raise ChildNotStarted(f"{child} cannot start yet: {start.problem}")
 
     async def _watch(self, request: Request, start: _Start, child: ChildRun, is_wanted: Callable[[], bool]) -> None:
-        """Wait until a child's start is delivered or fails. If it has failed before, retry it at once."""
+        """Wait until the scheduled call that starts a child run is delivered or fails.
+
+        If that call has already failed, it is first retried at once.
+        """
         host = self._ledger.host
         read_calls = partial(host.records.recorded, host.reference, child.call_name)
         start.problem = ""

@@ -76,7 +76,7 @@ class RunTasks:
 
     @property
     def is_current(self) -> bool:
-        """Whether the running task belongs to this execution. `stop` does not cancel the running task."""
+        """Whether the caller runs in one of this execution's asyncio tasks. `stop` spares its caller's task."""
         return asyncio.current_task() in self._all
 
     def note_written(self, request: Request) -> None:
@@ -90,7 +90,7 @@ class RunTasks:
             self._host.written_effects.add(effect)
 
     def fail(self) -> None:
-        """End the execution, because it or its activation cannot go on."""
+        """End this execution of the run because of a fault, in the execution itself or in its actor's activation."""
         host = self._host
         host.engine.recoveries.has_loss = True
         self.let_go(

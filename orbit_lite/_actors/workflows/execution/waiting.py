@@ -122,9 +122,9 @@ class Waiting:
         return None
 
     def _oldest_signal(self) -> tuple[Request, ReceivedSignal] | None:
-        """Return the oldest signal that a request waits for, with that request, or None.
+        """Return the oldest received signal for which the workflow's code waits, as (request, signal), or None.
 
-        The signal's name is flagged as unread again, since more signals of that name may follow.
+        More signals of the same name may be saved behind it. So the name is put back among the names to be read.
         """
         while self._arrivals:
             _, _, name = heappop(self._arrivals)

@@ -55,8 +55,8 @@ class Additions:
 
 
 def may_lead_on(pending: Iterable[Request]) -> bool:
-    """Return whether the outcome of any pending request could make the code go on and request further saved steps.
+    """Return whether a pending request's outcome could advance the workflow's code to more of the run's saved steps.
 
-    Any request could, except the timer behind a timeout.
+    That is assumed for every kind of request, except for a timer that implements a timeout.
     """
     return any(request.target != LIMIT for request in pending)

@@ -43,7 +43,10 @@ class Reason(enum.Enum):
 
 
 class Doubt(NamedTuple):
-    """A suspicion that a saved row belongs to another step than `request`, because their data differ."""
+    """A suspicion that a replay has matched the step `request` with the saved row of a different step.
+
+    It arises when the step's data (the values in its function and arguments) differ from the row's data.
+    """
 
     reason: Reason
     request: Request
@@ -67,15 +70,16 @@ class Doubt(NamedTuple):
 
 
 class Comparison:
-    """Detects the steps of one replay whose data differ from the data that the step had when its row was saved.
+    """Detects, in one replay, the steps whose data have changed since their rows were saved.
 
     A step's data are the values inside its function and its argument objects. They are compared by their digests.
 
     Attributes:
         asked: by step name, the data digests of all steps that the code has requested, in order.
-        differences: the steps that have matched a row with other data, each with that row.
-        suspects: the names of the steps in `differences`, and of the steps that have matched a row of another task.
-        deployed: by step name, the first difference whose row was saved before a deploy.
+        differences: each step whose data differ from its matched row, together with that row.
+        suspects: the names of the steps in `differences`. It also names each step whose matched row was saved by
+            another asyncio task.
+        deployed: by step name, the first difference for which there was a deploy since the row was saved.
     """
 
     def __init__(self, history: History) -> None:
@@ -171,11 +175,11 @@ class Comparison:
         return (names | self._reordered.keys()) - self._history.findings.unstable
 
     def masked_names(self) -> set[str]:
-        """Return the names of the steps whose data differ from their saved rows in fields that are not generated.
+        """Return the names of the steps that further replays should compare without their generated fields.
 
-        A generated field is a field with a default factory, such as `uuid4`, and has another value in every replay. A
-        step with such a field always differs from its row, so a real change in its other fields would go unnoticed.
-        Further replays therefore compare the returned steps without their generated fields.
+        A generated field is a field with a default factory, such as `uuid4`, so it has another value in every replay.
+        A step with such a field always differs from its saved row. That could hide a real change in its other fields.
+        So a step's name is returned if those other fields differ from the row too.
         """
         names = set()
         for request, row in self.differences:

@@ -34,8 +34,8 @@ class Reader(NamedTuple):
     """Describes the workflow code that receives a saved exception.
 
     Attributes:
-        module: the name of the workflow's module. It replaces `__main__` when a script is imported instead of run, as
-            `actors check` does.
+        module: the name of the workflow's module. An exception's class may have been saved as part of `__main__`. If
+            that script is now imported instead of run, as by `actors check`, the class is looked up in this module.
         is_same_program: whether it is certain that there has been no deploy since the exception was saved.
     """
 

@@ -228,7 +228,10 @@ def _is_printable(error: BaseException) -> bool:
 
 
 def _with_text(error: BaseException, text: str) -> BaseException:
-    """Return a copy of an exception whose `str` is a fixed text, for when its own `__str__` needs unsaved values."""
+    """Return a copy of an exception for which `str` returns `text`.
+
+    This is for a rebuilt exception whose own `__str__` needs values that could not be saved.
+    """
     base: type = error.__class__
     cls = _subclass_with_text(base)
     copy = cls.__new__(cls, *error.args)

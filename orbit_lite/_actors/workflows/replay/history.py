@@ -249,7 +249,10 @@ class History:
         return step.data
 
     def differs(self, request: Request, row: StepRow) -> bool:
-        """Return whether a step is known to have other data than a row."""
+        """Return whether a step's data (the values in its function and arguments) differ from a saved row's data.
+
+        The result is False if the row has no digest of its data.
+        """
         if row.data:
             return self.compared_data(request) != self.compared_data(row)
         return bool(row.values) and request.values != row.values
@@ -397,8 +400,10 @@ class History:
         `step_key()`.
 
         If an earlier attempt has read that key, the run pauses until an operator confirms with `resume` that the step
-        still does the same work. If no attempt has read the key, and another step of the same name has completed, the
-        step is not matched. It is assumed to belong to a loop, and to be for another item than the row.
+        still does the same work.
+
+        The step is not matched if no attempt has read the key, and another step of the same name has completed. The
+        steps are then assumed to be in a loop, where other arguments mean another item rather than a correction.
         """
         place_of = attrgetter("kind", "name", "target", "launches", "branch", "anchor")
         names = {(request.branch, request.anchor): request.name for request in requests if request.work is not None}
@@ -503,10 +508,10 @@ class History:
         return [row for row in islice(rows, count) if id_of(row) in self.unasked]
 
     def _may_take(self, level: _Level, request: Request, row: StepRow) -> bool:
-        """Return whether a request may use a saved row that has the same matching key.
+        """Return whether a request may be matched with a saved row, given that their keys under `level` are equal.
 
-        The key does not always cover a timer's duration or a step's data. This method decides whether a difference in
-        those rules the row out.
+        Equal keys do not always imply the same duration of a timer, or the same data of a step. This method decides
+        whether such a difference prevents the match.
         """
         if request.kind is _SLEEP:
             is_surely_its_row = level.is_in_place or self._claim(request) == self._claim(row)
@@ -529,10 +534,11 @@ class History:
         return _ANY_TIME.attributes(item), self._detail(item), item.branch
 
     def _check_claims(self, requests: list[Request]) -> None:
-        """Detect a request that fits a saved row exactly, after that row was given to a request that fits less well.
+        """Detect that a saved row was given to the wrong request, because one of `requests` fits that row exactly.
 
-        If the request is a step, record a mismatch, which pauses the run. If it is a timer, record the row's duration
-        in `findings`. The next replay then gives the row only to a timer of that duration.
+        The row has gone to an earlier request that fits it only loosely. If the row is a step's, record a mismatch,
+        which pauses the run. If it is a timer's, record its duration in `findings`. The next replay then gives the row
+        only to a timer of that duration.
         """
         for request in requests:
             taken = self._loosely_taken.get(self._claim(request))
@@ -572,9 +578,10 @@ class History:
 
 
 def _has_moved(request: Request, row: StepRow) -> bool:
-    """Return whether the code has made a request in another task, or after another outcome, than its saved row says.
+    """Return whether a replayed request comes at a different point of the run than its saved row records.
 
-    For a timer or a wait, another duration counts too.
+    That is so if a different asyncio task makes the request, or if the request follows a different outcome. A timer or
+    a wait also counts as moved if its duration has changed.
     """
     if request.work is None and request.hint != row.hint:
         return True
@@ -582,5 +589,8 @@ def _has_moved(request: Request, row: StepRow) -> bool:
 
 
 def _order(item: Request | StepRow) -> tuple[int, list[int], int]:
-    """Return a sort key that orders requests or rows as they were asked for, whichever task asyncio ran first."""
+    """Return a key that sorts requests, or their saved rows, in the order in which the workflow's code made them.
+
+    The order does not depend on which of several concurrent tasks asyncio happened to run first.
+    """
     return item.after, [*map(int, item.branch.split())], item.count

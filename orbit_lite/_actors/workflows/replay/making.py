@@ -42,8 +42,9 @@ class RequestMaker:
 
     Args:
         loop: the event loop that runs the workflow's code.
-        timeline: the replay's time and position.
-        notes_visits: whether to fill `visits`, which only a trial needs.
+        timeline: the replay's clock, and its position in the run's saved outcomes.
+        notes_visits: whether to record in `visits` where the code creates each request or task. Only a trial replay,
+            which runs the code with made-up results, needs that.
     """
 
     def __init__(self, loop: WorkflowLoop, timeline: Timeline, *, notes_visits: bool) -> None:
@@ -104,7 +105,7 @@ class RequestMaker:
             self.visits.append(Visit(branch.name, place_in_code(), position, request))
 
     def submit(self, request: Request) -> asyncio.Future[Any]:
-        """Note that the running task awaits a request. Return the future of its outcome."""
+        """Record that the workflow's running task awaits a request, such as a step. Return the request's future."""
         if self.is_closed:
             self._loop.refuse()
         self._unawaited.pop(request, None)
@@ -137,7 +138,10 @@ class RequestMaker:
         return self.submit(request)
 
     def take_submitted(self) -> list[Request]:
-        """Return the requests that the code has submitted since its last outcome, and still waits for."""
+        """Return and forget the requests that the workflow's code has awaited since it last received an outcome.
+
+        Requests for which the code no longer waits are left out.
+        """
         submitted = self._submitted
         self._submitted = []
         return [request for request in submitted if not request.future.done()]

@@ -72,7 +72,7 @@ def used_key(row: StepRow) -> Mismatch:
 
 
 def unclear_place(step: Request | StepRow) -> Mismatch:
-    """Return the mismatch for a saved step that could belong to several places in the code."""
+    """Return the reason for pausing a run if several places in the workflow's code could have made one saved step."""
     return Mismatch(
         f"it is unclear to which place in the code the saved {named(*id_of(step))} belongs: give a new step a new "
         f"name, or {ADVICE}"
@@ -104,7 +104,7 @@ def is_under_way(row: StepRow) -> bool:
 
 
 def is_reopened(row: StepRow) -> bool:
-    """Return whether a retry of the run has reopened a step, and the step has not ended since."""
+    """Return whether a retry of a failed run has reset a step to run again, and the step has not ended since."""
     return bool(row.spent) and not row.is_outcome
 
 

@@ -19,12 +19,13 @@ class Patches:
 
     Args:
         rows: the run's saved step rows. When the code meets a patch for the first time, a row for the patch is
-            appended. Trial replays run the code again against this list, and so take the same paths.
+            appended. Further replays that check the code use the same list, and so take the same paths.
         fresh: the list of requests that have yet to be saved. A request is appended for each new patch, so that the
             patch is saved too.
         maker: creates those requests.
-        timeline: the replay's time and position.
-        frontier: the last position in the run's outcomes from which earlier executions have continued; see `History`.
+        timeline: the replay's clock, and its position in the run's saved outcomes.
+        frontier: how far earlier executions of the run have come: the position of the last outcome after which they
+            ran the code; see `History`.
     """
 
     def __init__(

@@ -122,7 +122,10 @@ async def _settle_doubts(replay: Replay, repeat: _Repeat) -> None:
 
 
 async def _find_unstable(replay: Replay, names: set[str], repeat: _Repeat) -> None:
-    """Repeat a replay to learn which of the named steps have other data each time. Add those to `findings.unstable`."""
+    """Replay the run again, to find out which of the named steps have different data in every replay.
+
+    A step with a random value in its arguments is an example. The names of such steps are added to `findings.unstable`.
+    """
     unstable = replay.history.findings.unstable
     equal_steps = dict.fromkeys(names - unstable, 0)
     while equal_steps:
@@ -232,15 +235,15 @@ async def _prove_additions(replay: Replay) -> None:
 
 
 def _shortfall(replay: Replay, trial: Trial, number: int) -> Mismatch | None:
-    """Return the mismatch if a finished trial replay shows that changed code does not fit the run; otherwise None.
+    """Judge a finished trial replay. Return a mismatch if changed code does not fit the run's saved steps, or None.
 
-    The code does not fit if the trial has not reached a saved row that it must reach. It also counts as not fitting if
-    the limit on the number of trials is reached.
+    The code does not fit if the trial has failed to reach a required saved row. The code is also rejected once the
+    maximum number of trials is reached.
 
     Args:
-        replay: the real replay, whose newly inserted requests are being checked.
+        replay: the real replay. A deploy has inserted requests into its code, and those are being checked.
         trial: the trial, which has run the code with made-up results for those requests.
-        number: how many trials came before it.
+        number: how many trials came before this trial.
     """
     of_trial = trial.replay.shortfall()
     if of_trial is None and number != _MAX_TRIALS:

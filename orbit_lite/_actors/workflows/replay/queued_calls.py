@@ -124,7 +124,10 @@ class OwnCalls:
         return self._patches.applies(patch, self._loop.branch)
 
     async def _run_in_slot(self, request: Request, body: Body) -> Any:
-        """Wait for the slot of a request, and hold it while the body of a workflow runs."""
+        """Wait until a queue grants the slot that `request` asks for, and then run the called workflow, `body`.
+
+        The slot is held until `body` has ended.
+        """
         call = QueuedCall()
         request.work = call
         outer = _current_call.get()
@@ -140,7 +143,10 @@ class OwnCalls:
 
 
 async def _run_main(body: Body) -> Any:
-    """Run the workflow method with which the run was started, and flag in a context variable that it is running."""
+    """Run the workflow method with which the run was started, and set `_is_in_method` while it runs.
+
+    That context variable tells a recursive call of the method from the run's outermost call.
+    """
     _is_in_method.set(True)
     try:
         return await body()

@@ -310,9 +310,11 @@ class Replay:
         request.future.add_done_callback(request.on_end)
 
     def _start_of_timer(self, request: Request) -> int:
-        """Return the time from which a timer without a saved row counts.
+        """Return the start time for a timer that has no saved row.
 
-        A timeout that changed code has added counts from the real time, so that it does not expire at once.
+        Normally that is the time of the replay's last outcome, which may be long ago. But a deploy may have added a
+        timeout to a part of the code that the run has already passed. Such a timeout starts at the current time, so
+        that it does not expire at once. Any timer starts at the current time if the clock was set back.
         """
         is_limit = request.target == LIMIT or request.kind is StepKind.WAIT
         now = self._clock()

@@ -27,7 +27,7 @@ LIMIT: Final = "limit"
 
 
 class Place(enum.StrEnum):
-    """Where a step runs: inside a turn of its actor or beside the actor, and whether as a transaction."""
+    """How a step runs: whether it occupies a turn of its run's actor, and whether it is a transaction."""
 
     OUTSIDE = "beside the actor; a later turn saves its result"
     TURN = "in a turn, which saves its result"
@@ -178,7 +178,10 @@ class Request:
         self.has_read_key = True
 
     def identify(self, row: StepRow) -> None:
-        """Copy into `row` the fields by which a replay recognizes this request: what was asked, and where."""
+        """Copy into `row` the fields by which a later replay matches this request with the row.
+
+        They describe what the code has requested, in which task, and after which outcome.
+        """
         row.values = self.values
         row.data = self.data
         row.given_data = self.given_data

@@ -23,7 +23,10 @@ def check_size(text: str, what: str) -> str:
 
 
 def text_of(value: object, form: Form | None, what: str) -> str:
-    """Return the JSON text of a value. Raises SerializationError if a run cannot save it."""
+    """Return the JSON text of a value that a run is to save.
+
+    Raises SerializationError if the value cannot be encoded, or is too large. `what` names the value in that error.
+    """
     plain = value if form is None else form.dump(value, what)
     return check_size(render_json(plain, what), what)
 

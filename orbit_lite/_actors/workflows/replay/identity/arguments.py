@@ -29,7 +29,10 @@ def digest_of(text: str) -> str:
 
 
 def plain_text(args: Sequence[object], named: Mapping[str, object]) -> str:
-    """Return a stable text form of a step's arguments, with "Ellipsis" in place of each non-plain object."""
+    """Return a text for a step's arguments that is the same in every process.
+
+    Only scalars and collections are spelled out; see `plain_part`. Any other object appears as "Ellipsis".
+    """
     positional = [*args] if SCALARS.issuperset(map(type, args)) else plain_part(args, MAX_DEPTH)
     keywords = plain_part(named, MAX_DEPTH) if named else []
     return repr([positional, keywords])

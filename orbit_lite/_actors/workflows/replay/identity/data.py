@@ -103,7 +103,10 @@ class _Walk:
         self._opens_sets = opens_sets
 
     def text_of(self, values: list[object]) -> str:
-        """Return the text to hash for `values`: an entry for each nested value, except for unreadable objects."""
+        """Return a text that describes `values` and the values nested in them, to be hashed for a step's digest.
+
+        An object whose contents the library cannot read is left out of the text, and is appended to `unopened`.
+        """
         lines = []
         parts: list[_Part] = [("", value) for value in values]
         for name, value in islice(parts, self._max_values):
@@ -256,7 +259,8 @@ def _unwrapped(function: Any) -> Any:
 def _is_nested(function: FunctionType) -> bool:
     """Return whether a function is a lambda or an inner function.
 
-    Only the defaults of such a function count as data. The defaults of other functions are a part of the code.
+    The default arguments of such a function count as a step's data, which a replay compares with the saved row. The
+    default arguments of any other function count as code, and are not compared.
     """
     return "<" in function.__qualname__
 

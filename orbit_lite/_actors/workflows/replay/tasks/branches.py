@@ -33,9 +33,10 @@ _MAX_TEXT: Final = 512
 
 @dataclass(eq=False, slots=True)
 class Branch:
-    """The identity of a workflow's task, which is the same in every replay, with the task's counters.
+    """Identifies one asyncio task of a workflow, in a way that is the same in every replay.
 
-    The extra task that `asyncio.wait_for` starts on Python 3.11 shares the branch of its caller.
+    It also counts the child tasks, futures and requests that the task has created. The extra task that
+    `asyncio.wait_for` starts on Python 3.11 shares the branch of its caller.
     """
 
     #: Its parent's name, and its number among the parent's children, as in "0 2 1".
@@ -101,7 +102,7 @@ def lineage(branch: str) -> list[str]:
 
 
 def is_nested(branch: str, other: str) -> bool:
-    """Return whether one of two branches descends from the other."""
+    """Return whether one of two workflow tasks is a descendant of the other. Each is given by its `Branch.name`."""
     return branch.startswith(f"{other} ") or other.startswith(f"{branch} ")
 
 
@@ -119,7 +120,7 @@ class InOrder(set[Any]):
         return iter(sorted(super().__iter__(), key=_rank))
 
     def pop(self) -> Any:
-        """Remove the first future, and return it."""
+        """Remove and return the future that was created first."""
         first = min(super().__iter__(), key=_rank, default=None)
         self.remove(first)  # in an empty set, this raises KeyError
         return first

@@ -114,7 +114,10 @@ class _ControlFlow:
         return stacks
 
     def _successors(self, index: int, stack: _Stack) -> Iterator[tuple[int, _Stack]]:
-        """Yield the index of each instruction that can follow the instruction at `index`, with the blocks around it."""
+        """Yield the index of each instruction that can run right after the instruction at `index`.
+
+        Each index is paired with the stack of `except` and `finally` blocks that enclose that next instruction.
+        """
         operation = self._operations[index]
         if operation == "PUSH_EXC_INFO":
             stack = (*stack, self._block_at(index + 1))

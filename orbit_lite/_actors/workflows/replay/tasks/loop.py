@@ -80,7 +80,8 @@ class WorkflowLoop(CustomLoop):
     Args:
         timeline: supplies the loop's time.
         context: the context variables for the workflow's code.
-        counts_depth: whether to compute `depth`, which a run with rows of release 0.2.0 needs.
+        counts_depth: whether to count the `asyncio.wait_for` calls around the running code (`depth`). That is needed
+            for a run with step rows from release 0.2.0.
         has_order: whether `asyncio.wait` returns tasks in a fixed order. It is False if release 0.2.0 began the run.
     """
 
@@ -153,7 +154,7 @@ class WorkflowLoop(CustomLoop):
 
     @property
     def depth(self) -> int:
-        """How many calls of `asyncio.wait_for` surround the running code, from Python 3.12 on."""
+        """How many calls of `asyncio.wait_for` enclose the running code. This count is for Python 3.12 and later."""
         in_task = sum(frame.f_code is asyncio.wait_for.__code__ for frame in _frames())
         task = self.task
         return in_task if task is None else in_task + task.depth
@@ -400,10 +401,10 @@ class WorkflowLoop(CustomLoop):
         return parent.fork(coro)
 
     def convert_set(self, futures: set[Any]) -> set[Any]:
-        """Convert a set of futures that `asyncio.wait` returns to a set that iterates in the order of their creation.
+        """Make a set that `asyncio.wait` returns iterate in the order in which its futures were created.
 
-        The exception is a run that was started under release 0.2.0. There, a set that contains only tasks is returned
-        unchanged.
+        Return the converted set. In a run that was started under release 0.2.0, a set that contains only tasks is
+        returned unchanged.
         """
         if not self._has_order and all(isinstance(future, Task) for future in futures):
             return futures
@@ -422,9 +423,10 @@ class WorkflowLoop(CustomLoop):
         return False
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Record the exception of a callback.
+        """Record an exception that a callback of this event loop has raised.
 
-        Reports from the garbage collector are ignored: they are about errors that are recorded already, or intended.
+        asyncio also calls this method when a task or future is garbage-collected. Those reports are ignored: they are
+        about errors that are recorded already, or intended.
         """
         if "handle" in context:
             self._failures.append(_Failure(context["exception"], self._timeline.is_live))
