@@ -42,7 +42,7 @@ REMEMBERED_ACTORS = 32_768
 
 
 def _check_text(what: str, text: object) -> None:
-    """Raise ParseError unless `text` is a str with a UTF-8 form, as the wire needs."""
+    """Raise ParseError unless `text` is a str that can be encoded as UTF-8, which is needed to send it."""
     if not isinstance(text, str):
         raise ParseError(f"{what}: expected str, got {type(text).__name__}")
     if not text.isascii():
@@ -182,12 +182,15 @@ class Key:
 
     @property
     def value(self) -> str | int | None:
-        """The bare value; None for NoKey."""
+        """The key as a plain str or int, or None for `NoKey`."""
         raise NotImplementedError
 
     @staticmethod
     def of(value: Key | str | int | None) -> Key:
-        """Return the key for a plain value: str → StringKey, int → Int64Key, None → NoKey, Key → itself."""
+        """Convert a plain value to an actor's key.
+
+        A str becomes a `StringKey`, an int an `Int64Key`, and None `NoKey`. A `Key` is returned unchanged.
+        """
         match value:
             case Key():
                 return value
@@ -351,9 +354,10 @@ class AddressableReference(_Hashed):
 
 @lru_cache(REMEMBERED_ACTORS)
 def _referred_once(addressable_type: str, key: str | int) -> AddressableReference:
-    """Return a cached reference to an actor.
+    """Return a reference to the actor with this type and key, from a cache.
 
-    Programs name an actor anew for each call, and dicts find an identical object faster, without calling `__eq__`.
+    A program may ask for the same reference for each call to the actor. Reusing one object speeds up dict lookups,
+    because a dict does not call `__eq__` for an identical object.
     """
     return AddressableReference(addressable_type, StringKey(key) if isinstance(key, str) else Int64Key(key))
 

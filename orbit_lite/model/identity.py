@@ -80,7 +80,8 @@ class Identity:
     def named(cls, cluster: str, name: str, roles: frozenset[Role]) -> Identity:
         """Return the identity with this name and these roles.
 
-        A node's name is normalized, since it has several spellings.
+        If the roles include NODE, the name is a node id. A node id can be written in several ways, so the name is then
+        converted to the id's standard text form.
         """
         return cls.of_node(cluster, NodeId.parse(name), *roles) if Role.NODE in roles else cls(cluster, name, roles)
 

@@ -70,7 +70,11 @@ class Attempt(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Unicast:
-    """The target of a message for one node. `target` is None in an answer to a peer that did not identify itself."""
+    """The destination of a message that is addressed to a single node.
+
+    Attributes:
+        target: the id of that node. It is None in an answer to a peer that did not identify itself.
+    """
 
     target: NodeId | None = None
 

@@ -39,7 +39,10 @@ class TransactionContext:
 
     @property
     def age(self) -> tuple[int, str]:
-        """The rank among transactions that want the same actor: the smallest is the oldest, and goes first."""
+        """A sort key that orders transactions from oldest to newest: the start time, and then the id.
+
+        If several transactions want to lock the same actor, the oldest goes first.
+        """
         return self.since, self.id
 
 

@@ -30,7 +30,10 @@ class ActorResolver(Protocol):
     """Finds the node on which an actor lives."""
 
     async def resolve_addressable(self, addressable: AddressableReference) -> NodeId:
-        """Return the node where the actor lives; an actor without a home gets one. Raises AddressableNotFound."""
+        """Return the node to which an actor is assigned. If it has none yet, assign it to a node first.
+
+        Raises AddressableNotFound.
+        """
         ...
 
 
@@ -61,7 +64,7 @@ class Homes(ActorResolver, Protocol):
         ...
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """Give up the actor's home on this node; another node may become its home."""
+        """Remove the actor's assignment to this node, so that the actor can be assigned to another node."""
         ...
 
     def known_home(self, reference: AddressableReference) -> NodeId | None:
@@ -85,16 +88,16 @@ class Homes(ActorResolver, Protocol):
 
 
 class Directory(NodeResolver, Homes, Protocol):
-    """Knows the members, the types that each hosts, and the homes of actors.
+    """Tracks the cluster's members, the actor types that each member hosts, and the node of each actor.
 
-    `orbit_lite.directory` has one implementation for each way in which nodes can learn that.
+    Nodes can share this information in several ways. `orbit_lite.directory` has one implementation for each way.
     """
 
     @property
     def lease_ends(self) -> float:
-        """The loop time until which this node may run actors without renewing its lease.
+        """When this node's lease (its permission to run actors) ends unless renewed, on the event loop's clock.
 
-        It is -inf without a lease, and inf if there is no limit.
+        It is -inf if the node has no lease, and inf if the lease has no time limit.
         """
         ...
 
@@ -107,7 +110,7 @@ class Directory(NodeResolver, Homes, Protocol):
         ...
 
     def hosts_of(self, addressable_type: str) -> Sequence[NodeId]:
-        """Return the ACTIVE nodes that host the type, sorted."""
+        """Return the sorted ids of the ACTIVE nodes that can run actors of this type."""
         ...
 
 
@@ -183,7 +186,10 @@ class PassingHandler(Protocol):
         ...
 
     def run_at_once(self, reference: AddressableReference, method: str, arguments: JsonText) -> str | None:
-        """Fast path: run an invocation without waiting, and return its result. Return None if it could not start."""
+        """Try to run an actor's method synchronously, as a fast path, and return its result as JSON.
+
+        Return None if the fast path does not apply. The method has not started then, and the caller must use `handle`.
+        """
         ...
 
     def pass_on_at_once(

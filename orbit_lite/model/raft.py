@@ -54,7 +54,11 @@ class ElectLeader:
 
 @dataclass(frozen=True, slots=True)
 class CoordinatorAssignment:
-    """Written by Orbit-RS: the node coordinates the transaction with this id (the bare UUID text)."""
+    """A log command which records the node that coordinates a transaction. Orbit-RS writes such commands.
+
+    Attributes:
+        transaction_id: only the transaction's UUID, as text.
+    """
 
     transaction_id: str
     coordinator: NodeId

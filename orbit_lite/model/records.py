@@ -340,9 +340,10 @@ class Records(Protocol):
         ...
 
     async def claim(self, actor: AddressableReference) -> Life:
-        """Take over the actor with a new epoch, and return its record.
+        """Begin a new activation of the actor, and return the activation's epoch and the actor's saved record.
 
-        Changes of earlier epochs are refused from now on.
+        The epoch is a number that grows with each activation. From now on, commits that carry an earlier epoch of this
+        actor are refused.
 
         Raises OrbitError.
         """
@@ -463,7 +464,7 @@ class Records(Protocol):
         ...
 
     async def _types_after(self, addressable_type: str, actors: int) -> Sequence[str]:
-        """Return the names of the next actor types after `addressable_type` that have saved actors, sorted and unique.
+        """List the actor types that have saved actors, one page at a time. The names are sorted and unique.
 
         Args:
             addressable_type: only types that sort after this name are returned. An empty name starts at the first type.

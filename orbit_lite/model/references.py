@@ -13,13 +13,19 @@ _KEYS: dict[str, Callable[..., Key]] = {"string": StringKey, "int32": Int32Key, 
 
 
 def reference_to_json(reference: AddressableReference) -> list[Any]:
-    """Return [type, kind of key, key], without the last item if there is no key."""
+    """Convert an actor reference to the JSON list `[actor type, kind of key, key]`.
+
+    The last item is left out if the actor has no key.
+    """
     key = reference.key
     value = [] if key.value is None else [key.value]
     return [reference.addressable_type, key.kind.name.lower(), *value]
 
 
 def reference_from_json(document: Any) -> AddressableReference:
-    """Parse a reference. Raises ParseError, or another error for a document of another shape."""
+    """Rebuild an actor reference from the list that `reference_to_json` returns.
+
+    Raises ParseError for an invalid type or key. A document that is not such a list may raise other errors.
+    """
     addressable_type, kind, *value = document
     return AddressableReference(addressable_type, _KEYS[kind](*value))

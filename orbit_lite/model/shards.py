@@ -33,13 +33,16 @@ def shard_of(reference: AddressableReference, count: int) -> int:
 
 
 def shard_id(node_id: NodeId, index: int) -> NodeId:
-    """Return the id of a node's shard. Raises ParseError if it would be too long."""
+    """Return the id of the node's shard with the number `index`. Shard 0 has the same id as the node.
+
+    Raises ParseError if the id would be too long.
+    """
     return NodeId(f"{node_id.key}/shard-{index}", node_id.namespace) if index else node_id
 
 
 @lru_cache(4_096)
 def split_shard(shard: NodeId) -> tuple[NodeId, int]:
-    """Return the node and the index in a shard's id."""
+    """Split a shard's id into the id of its node and the shard's number. A plain node id stands for shard 0."""
     match = _SHARD.fullmatch(shard.key) if "/" in shard.key else None
     return (shard, 0) if match is None else (NodeId(match[1], shard.namespace), int(match[2]))
 
@@ -50,7 +53,11 @@ def node_of(shard: NodeId) -> NodeId:
 
 
 def shard_tags(ports: Sequence[int]) -> dict[str, str]:
-    """Return the tags of a node whose shards, from shard 1 on, listen on these ports."""
+    """Return the tags (key-value labels) with which a node announces its shards' ports to other nodes.
+
+    Args:
+        ports: the port of each shard, starting with shard 1.
+    """
     return {_TAG: ",".join(map(str, ports))} if ports else {}
 
 

@@ -38,9 +38,10 @@ def orbit_node(
 
 
 class Members:
-    """Serves the deprecated `OrbitNode.membership` from the node's directory.
+    """The object behind the deprecated attribute `OrbitNode.membership`. It reads the node's directory.
 
-    Without Raft or etcd, it also exposes the table of members, which programs can change.
+    On a node without Raft or etcd, the directory has a table of the cluster's members. This object then also offers the
+    table's methods, with which a program can change the table.
     """
 
     def __init__(self, node: OrbitNode) -> None:

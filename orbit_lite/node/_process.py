@@ -93,7 +93,7 @@ def exit_by(deadline: float, status: int) -> None:
 
 
 def _exit(status: int, message: str) -> None:
-    """Log a message and end the process by force. The log's output may be blocked, so wait only a second for it."""
+    """Log a message, and end the process with `os._exit`. Logging may block, so wait at most a second for it."""
 
     def tell() -> None:
         logging.getLogger("orbit_lite.node").error(message)

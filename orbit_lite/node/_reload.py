@@ -60,7 +60,7 @@ class ProgramFiles:
         self._folders |= {Path(file).parent for file in self._files()}
 
     def wait(self) -> list[str]:
-        """Wait until files have changed, and return them."""
+        """Block until at least one of the watched files has changed, and return the changed files."""
         while not (changed := self.changed()):
             time.sleep(_POLL)
         return changed
@@ -117,16 +117,16 @@ class Reloader:
             self._watcher.join()
 
     def wait_after(self, error: BaseException) -> None:
-        """After the program has failed to start with `error`, wait until a source file changes. Then restart it."""
+        """Wait until a source file changes, then restart the program. Call this when its start has raised `error`."""
         self.files.add_failure(error)
         self._tell(_WAITS)
         self._has_ended.set()
         (self._watcher or start_thread(self._watch, "reload")).join()
 
     def on_change(self, stop: Callable[[], object]) -> None:
-        """Set the function that stops the node after a change.
+        """Register `stop` as the function that stops the node when a source file changes.
 
-        Any thread may call that function. It is called at once if a file has changed already.
+        `stop` may be called from any thread. It is called at once if a file has changed already.
         """
         self._stop = stop
         if self._has_changed.is_set():

@@ -124,7 +124,10 @@ class Setup:
         return Part("setup", close=self.close)
 
     async def run(self) -> None:
-        """Run each function, up to its `yield` if it has one. Raises ConfigurationError."""
+        """Run each of the user's setup functions. A generator runs only up to its `yield`.
+
+        Raises ConfigurationError if a function fails, or registers no actor class.
+        """
         for entry in self._entries:
             function = _function_of(entry) if isinstance(entry, str) else entry
             name = quote(entry if isinstance(entry, str) else getattr(entry, "__name__", type(entry).__name__))

@@ -224,7 +224,11 @@ class Wiring(Generic[_Hosting]):
         return self.membership.has_lost_lease and not (self._fallback is not None and self._fallback.asks_others)
 
     def facts(self, *, is_starting: bool, is_stopping: bool) -> Facts:
-        """Return the facts from which the node's readiness is judged: its phase, consensus, records and directory."""
+        """Collect the facts that decide whether the node is ready to serve.
+
+        They say whether the node is starting or stopping. They also describe the state of its Raft consensus, of the
+        storage for its actors' records, and of its directory.
+        """
         consensus = None if self.raft is None else self.raft.standing()
         if consensus is not None and consensus.is_member and self._fallback is not None and self._fallback.is_on:
             consensus = replace(consensus, failure=consensus.failure or "it was removed, and added again while it ran")

@@ -64,14 +64,15 @@ def is_loopback(bind: str) -> bool:
 
 
 def standing_of(config: NodeConfig, *, has_log: bool, has_file: bool) -> Standing:
-    """Decide from where a node gets its certificates.
+    """Decide from where a node gets its TLS certificates.
 
     Args:
         has_log: whether the node has taken part in consensus before.
-        has_file: whether the node's folder has a cluster file.
+        has_file: whether the node's folder has a cluster file, which holds the node's credentials.
 
     Raises:
-        ConfigurationError: others could reach the node without certificates, or `secure` contradicts the cluster.
+        ConfigurationError: other machines could reach the node, but it has no way to get a certificate. Or the setting
+            `secure` contradicts whether the cluster uses certificates.
     """
     if config.security.certificate is not None:
         return Standing.OWN
@@ -152,7 +153,10 @@ def _as_replica(config: NodeConfig, file: ClusterFile) -> NodeConfig:
 
 
 def _origin_of(config: NodeConfig) -> Origin | None:
-    """Return the `Origin` that a restore has written into the node's folder, or None if it was not restored."""
+    """If the node's data was restored from a backup, return the description of the original cluster; else None.
+
+    The restore has saved that description in the node's data folder.
+    """
     folder = config.data_dir
     return Origin.read(folder) if config.raft and folder is not None and raft_directory(folder).exists() else None
 
@@ -170,15 +174,16 @@ def _as_restored(config: NodeConfig) -> NodeConfig:
 
 
 class Certificates:
-    """Finds or obtains the TLS certificate of a node. Nothing is written before `obtain`.
+    """Finds or obtains the TLS certificate of a node. No file is written before `obtain` is called.
 
     Attributes:
         standing: from where the node gets its certificates.
         files: the files of the node's credentials, or None if it has none.
-        record: the replicated record of issued certificates, if the cluster issues them itself.
+        record: the replicated list of issued certificates, for a cluster that has its own certificate authority.
 
     Raises:
-        ConfigurationError: see `standing_of`.
+        ConfigurationError: other machines could reach the node, but it has no way to get a certificate. Or the setting
+            `secure` contradicts whether the cluster uses certificates.
     """
 
     def __init__(self, config: NodeConfig, node_id: NodeId) -> None:
@@ -272,9 +277,10 @@ class Certificates:
         return (Endpoint.parse(url).host or "localhost",)
 
     async def obtain(self) -> None:
-        """Get certificates if the node has none yet.
+        """Get the node's TLS certificate if it has none yet, and renew the certificate if it has expired.
 
-        Raises AuthenticationError if the cluster refuses the token, ConnectError, ConfigurationError, IoError.
+        Raises AuthenticationError if the cluster refuses the node's join token. May also raise ConnectError,
+        ConfigurationError or IoError.
         """
         if self.standing is Standing.FOUNDER and self._origin is not None:
             await asyncio.to_thread(self._refound, self._origin)
@@ -451,7 +457,10 @@ class Certification:
         )
 
     def _start(self) -> None:
-        """Open the CA and start renewing. Raises IoError, or ConfigurationError for a damaged CA file."""
+        """Open the cluster's certificate authority (CA), and start the background work that renews certificates.
+
+        Raises IoError, or ConfigurationError if the CA's file is damaged.
+        """
         self.registrar.open()
         self._upkeep.start()
 

@@ -63,7 +63,9 @@ _PATIENCE = 2.0
 
 
 def make_protection(config: NodeConfig, certificates: CertificateSource, check: Authenticate | None) -> Protection:
-    """Return the TLS credentials and the access guard for one event loop of the node.
+    """Return the node's TLS credentials, together with the guard that authorizes incoming calls.
+
+    Each event loop of a node needs its own result.
 
     Args:
         check: authenticates bearer tokens.
@@ -73,7 +75,7 @@ def make_protection(config: NodeConfig, certificates: CertificateSource, check: 
 
 
 def make_pool(config: NodeConfig, protection: Protection) -> ConnectionPool:
-    """Return the pool through which an event loop of the node makes all its calls."""
+    """Create a connection pool for outgoing gRPC calls. Each event loop of a node uses one pool for all its calls."""
     return ConnectionPool(
         toward_nodes(config.transport),
         ssl=protection.credentials,
@@ -279,7 +281,7 @@ class GrpcHosting(Hosting):
 
     @property
     def in_flight(self) -> int:
-        """Invocations and unary calls in progress."""
+        """The number of actor calls and unary gRPC calls that are in progress."""
         return self.actors.in_flight + self._connections.in_flight
 
     def _is_partner(self, node_id: NodeId) -> bool:
@@ -293,9 +295,11 @@ class GrpcHosting(Hosting):
     def _caller(self, guard: Guard) -> tuple[str, str]:
         """Return the name and the access rights of the client that makes the current call, both as text.
 
-        They serve to keep apart the transactions of different clients: a transaction's outcome is saved under an id
-        that is derived from these texts. Older releases use the client's transaction id as it is, and would not find
-        such an outcome. So while any reachable member runs such a release, the rights are returned as "".
+        Different clients may choose the same transaction id. To keep their transactions apart, an outcome is saved
+        under a new id, which is derived from the client's id and from these two texts.
+
+        Older releases look an outcome up by the client's id alone, and would not find it under the derived id. So while
+        any reachable member runs such a release, this method returns "" for the rights.
         """
         name, rights = guard._client()
         is_early = rights and any(
@@ -313,7 +317,10 @@ class GrpcHosting(Hosting):
         return await judge_attempt(channel, incarnation, attempt, timeout=_PATIENCE)
 
     def make_server(self, services: Iterable[Any]) -> Server:
-        """Return the server of this event loop, which checks its callers. The caller starts and closes it."""
+        """Create the gRPC server for this shard. It refuses incoming calls that the node must not serve.
+
+        The server is not started yet. You must start it, and close it at the end.
+        """
         ratio = self._config.trace_ratio
         tracing = None if ratio is None else CallTracing(ratio, decided_by=CLUSTER_METADATA)
         self._server = Server(services, config=self._config.server, guard=self._refuse_strangers, tracing=tracing)
@@ -355,7 +362,7 @@ class GrpcHosting(Hosting):
         return DrainResult(max(0, running - cut), cut)
 
     async def finish_transactions(self, limit: float) -> None:
-        """After `drain_calls`, give the open transactions of clients `limit` seconds to end."""
+        """Wait at most `limit` seconds for the clients' open transactions to end. Call this after `drain_calls`."""
         await self._coordination._wait_drained(limit)
 
     async def drain_server(self, limit: float) -> DrainResult | None:

@@ -341,7 +341,7 @@ class OrbitNode(LocalNode, ActorAccess):
 
     @property
     def in_flight(self) -> int:
-        """Invocations and unary calls in progress."""
+        """The number of actor calls and unary gRPC calls that are in progress."""
         return self._hosting.in_flight
 
     async def take_in(self, announcement: Announcement, *, host: str = "") -> None:
@@ -381,7 +381,7 @@ class OrbitNode(LocalNode, ActorAccess):
             raise TimeoutError(f"{there} of {count} members were there after {timeout:g} s") from error
 
     def readiness(self) -> Verdict:
-        """Return whether the node can do its work now, and why not."""
+        """Return whether the node is ready to serve calls now and, if it is not, the reasons."""
         return self._health.verdict()
 
     def _facts(self) -> Facts:
@@ -598,7 +598,10 @@ class OrbitNode(LocalNode, ActorAccess):
             await self.stop()
 
     def apply(self, new: NodeConfig) -> Reload:
-        """Apply the settings that can change while the node runs. Return all changes, and which need a restart."""
+        """Apply a new configuration to the running node, as far as that is possible without a restart.
+
+        The result lists the changed settings in two groups: those that were applied, and those that need a restart.
+        """
         old = self.config  # partly filled in by the node
         said = with_raft(with_cluster_file(dataclasses.replace(new, data_dir=new.data_dir or old.data_dir)))
         said = _as_restored(said)
@@ -652,6 +655,6 @@ def _complete(config: NodeConfig, overrides: dict[str, Any], *, has_machines: bo
 
 
 def _service_names(services: Iterable[Any]) -> list[str]:
-    """Return the full names of services, in order."""
+    """Return the fully qualified names of these gRPC services, in their order and without duplicates."""
     paths = (path for service in services for path in service.__mapping__())
     return list(dict.fromkeys(path.split("/")[1] for path in paths))

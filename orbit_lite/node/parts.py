@@ -69,14 +69,14 @@ class DrainReport:
 
 
 class Parts:
-    """A node's parts in their order, which start, drain and close together."""
+    """An ordered list of a node's components, with methods that start, drain and close them all."""
 
     def __init__(self, *parts: Part) -> None:
         self._parts = parts
 
     @property
     def services(self) -> list[Any]:
-        """The services of all parts."""
+        """The gRPC services of all the node's components."""
         return [service for part in self._parts for service in part.services]
 
     def samples(self) -> Iterator[Sample]:
@@ -87,7 +87,7 @@ class Parts:
                     yield from part.samples()
 
     async def start(self) -> None:
-        """Start each part. Raises the error of the first part that fails; then `close` must follow."""
+        """Start the node's components, in order. If one fails, raise its error; the caller must then call `close`."""
         for part in self._parts:
             if part.start is not None:
                 await _do(part.start)

@@ -83,9 +83,10 @@ class _Store:
 
 
 def start(new: Callable[..., Awaitable[None]], self: RaftConsensus, transport: Any) -> Awaitable[None]:
-    """Start consensus with an old `LiteRaftTransport` that lacks `fetch_state`, by adding a method that raises.
+    """Start consensus with a transport that was written before `LiteRaftTransport` had the method `fetch_state`.
 
-    Without that method, the transport would count as a plain `RaftTransport`, which has no snapshots or forwarding.
+    The transport is wrapped in an object whose `fetch_state` always raises an error. Without that method, it would
+    count as a plain `RaftTransport`, which cannot carry snapshots or forward proposals.
     """
 
     def fetch_state(target: NodeId, machine: str, index: int) -> NoReturn:

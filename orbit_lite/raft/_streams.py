@@ -48,9 +48,12 @@ async def unless_stalled(pieces: AsyncGenerator[T, None]) -> AsyncGenerator[T, N
 
 
 async def consume_in_thread(pieces: AsyncIterator[bytes], consume: Callable[[Iterator[bytes]], T]) -> T:
-    """Run `consume` in a thread of its own, on an iterator that yields and raises what `pieces` does.
+    """Run the blocking function `consume` in a new thread, feed it the async stream `pieces`, and return its result.
 
-    The next pieces arrive while it works on one. When cancelled, make the iterator raise, and wait for the thread.
+    `consume` gets an ordinary iterator, which yields the same pieces and raises the same errors as `pieces`. Further
+    pieces are read ahead while `consume` works.
+
+    If this coroutine is cancelled, that iterator raises an error, and the coroutine waits until `consume` has ended.
     """
     loop = asyncio.get_running_loop()
     thread = concurrent.futures.ThreadPoolExecutor(1, "copy")

@@ -179,7 +179,7 @@ class RaftConsensus:
         return self._driver
 
     def _running(self) -> Driver:
-        """Return the driver while the node takes part; otherwise raise the reason why it does not."""
+        """Return the node's `Driver`. If the node is not taking part in consensus, raise an error that says why."""
         if self._driver is None:
             raise NotLeader(f"{self.node_id} {'has stopped' if self._is_stopped else 'was not started'}")
         if not self._driver.is_running:
@@ -222,14 +222,20 @@ class RaftConsensus:
 
     @property
     def lacks(self) -> str:
-        """The reason why this node lacks part of the replicated state, and applies no entries; "" if it has all."""
+        """Why this node cannot apply log entries yet, or "" if it can.
+
+        The node lacks part of the replicated state while it restores a snapshot, or copies a state from another member.
+        """
         if self._driver is None or not self._driver.replica.is_behind:
             return ""
         return self._driver.fetcher.waits or "it restores a snapshot"
 
     @property
     def machines_in_use(self) -> frozenset[str]:
-        """State machines that have ever received a command: every node needs them to take part."""
+        """The names of the state machines that have ever received a command.
+
+        A node must have all these state machines to take part in the cluster.
+        """
         return frozenset(self._machines.used)
 
     @property
@@ -275,11 +281,14 @@ class RaftConsensus:
     # ------------------------------------------------------------ observers
 
     def on_leader_elected(self, callback: Callable[[NodeId], Awaitable[None] | None]) -> None:
-        """Call back with each new leader, this node included."""
+        """Register a callback that gets the id of each newly elected leader, even if that is this node."""
         self._observers.on_leader_elected.append(callback)
 
     def on_leader_lost(self, callback: Callable[[NodeId], Awaitable[None] | None]) -> None:
-        """Call back with the old leader when it is lost or steps down, this node included."""
+        """Register a callback for when the known leader stops leading, or this node loses contact with it.
+
+        The callback gets the id of that former leader, which may be this node.
+        """
         self._observers.on_leader_lost.append(callback)
 
     def on_term_changed(self, callback: Callable[[int], Awaitable[None] | None]) -> None:
@@ -306,7 +315,8 @@ class RaftConsensus:
     def tell(self, note: Callable[[str], None]) -> None:
         """Register a function that gets a line of text for each change of role, leader, term or members.
 
-        The function is called at once, and must not block. It replaces an earlier function.
+        The function is called synchronously when the change is noticed, so it must not block. It replaces any function
+        that was registered before.
         """
         self._observers.note = note
 
@@ -449,9 +459,12 @@ class RaftConsensus:
         await Operations(self._running()).remove(node_id, _deadline(timeout), force=force)
 
     async def take_snapshot(self) -> SnapshotMeta | None:
-        """Store a snapshot if anything is new, and drop the log before it. Return the latest snapshot, or None.
+        """Take a snapshot of the state machines now, and drop the log entries that it covers.
 
-        The log stays whole if the transport carries no snapshots.
+        No snapshot is taken if no entry was applied since the last one. No entries are dropped if the transport cannot
+        send snapshots to other members.
+
+        Return the description of the latest snapshot, or None if there is none.
         """
         return await self._running().take_snapshot()
 
@@ -493,7 +506,10 @@ class RaftConsensus:
             answer.cancel()  # if the request was refused
 
     def _receive(self, request: Request, token: object, *, transfer: bool = False) -> None:
-        """Pass a peer's request to the core without waiting. The answer arrives later, by `token.set_result`."""
+        """Pass a peer's request to the Raft core, and return without waiting for the answer.
+
+        `token` is a future, or a similar object. Its `set_result` is called with the answer later.
+        """
         driver = self._running()
         if isinstance(request, AppendEntriesRequest) and request.entries:
             driver.replica.check_room()  # the leader treats an error as a lost request, and retries
@@ -533,7 +549,10 @@ class RaftConsensus:
 
     @property
     def peers(self) -> Peers:
-        """The nodes that this one trusts. Raises StoreFailed or the like when this node has left consensus."""
+        """The object that tracks the other members, and decides which calling nodes to trust.
+
+        If this node has left consensus, this raises the error that says why, such as StoreFailed.
+        """
         return self._running().peers
 
     def introduction(self) -> Introduction:

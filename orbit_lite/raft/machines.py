@@ -76,7 +76,14 @@ class _Version:
 
 @contextmanager
 def as_failure_of(name: str, action: str) -> Iterator[None]:
-    """Raise any failure of a state machine as InternalError: this replica cannot continue."""
+    """Convert any exception in the `with` block to an InternalError, which says that a state machine has failed.
+
+    The node cannot continue after such a failure.
+
+    Args:
+        name: the state machine's name, for the message.
+        action: what the state machine was doing, in words that can follow "failed to".
+    """
     try:
         yield
     except Exception as error:
@@ -169,8 +176,9 @@ class Loaded:
     """A snapshot that was read into memory, and is ready to be restored.
 
     Attributes:
-        states: the state of each ordinary state machine, by name.
-        last: the index of each large machine's last entry, by name.
+        states: the state of each ordinary `StateMachine`, by name.
+        last: for each `LargeStateMachine`, by name, the index of the last log entry that was applied to it. A snapshot
+            does not contain the state of such a machine.
     """
 
     meta: SnapshotMeta
@@ -221,7 +229,10 @@ class Machines:
 
     @property
     def kinds(self) -> frozenset[str]:
-        """The kinds of log entries that this node tells its peers it can apply, mostly names of state machines."""
+        """The kinds of log entries that this node offers to apply. It reports this set to its peers.
+
+        Most kinds are names of state machines.
+        """
         return _OWN | (self._machines.keys() - self._withheld)
 
     @property
@@ -339,7 +350,10 @@ class Machines:
                 self.large[name].sync()
 
     def load(self, meta: SnapshotMeta, parts: Iterable[bytes]) -> Loaded:
-        """Read a snapshot, in any thread. Raises ParseError for a malformed one."""
+        """Parse a snapshot into memory, without changing the state machines. Any thread may call this.
+
+        Raises ParseError if the snapshot is malformed.
+        """
         sessions, states, last = Sessions(self._max_sessions), dict[str, bytes](), dict[str, int]()
         for (number, name), group in groupby(_pieces(_Bytes(parts, meta.size)), key=itemgetter(0, 1)):
             state = b"".join(piece for _, _, piece in group)
@@ -367,7 +381,7 @@ class Machines:
         return {name: large[name] for name, last in loaded.last.items() if large[name].applied_index < last}
 
     def restore(self, loaded: Loaded) -> None:
-        """Set the state machines to a snapshot. Raises InternalError when one fails."""
+        """Restore the state machines from the snapshot `loaded`. Raises InternalError if a state machine fails."""
         index = loaded.meta.index
         for name, state in loaded.states.items():
             machine = self._machines[name]
@@ -448,7 +462,7 @@ class _Bytes:
         self._part = memoryview(b"")
 
     def take(self, size: int) -> bytes:
-        """Return the next bytes. Raises ParseError when fewer are left."""
+        """Read and return the next `size` bytes of the snapshot. Raises ParseError if fewer are left."""
         if not 0 <= size <= self.left:
             raise ParseError(f"snapshot: a piece of {size} bytes where {self.left} are left")
         self.left -= size

@@ -53,7 +53,7 @@ class Observers:
         self._task = create_task(self._run(), name="raft observers")
 
     async def close(self) -> None:
-        """Stop calling back."""
+        """Cancel the task that runs the user's callbacks, and wait until it has ended."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -169,7 +169,7 @@ class Changes:
             _log.error("node %s: %s", self._core.node_id, fault)
 
     def signal(self) -> None:
-        """Call the listeners, and wake the tasks in `wait`."""
+        """Report a change of the Raft node's state: call the functions in `listeners`, and wake the tasks in `wait`."""
         for listener in self.listeners:
             listener()
         changed, self._changed = self._changed, None
@@ -177,7 +177,10 @@ class Changes:
             changed.set_result(None)
 
     async def wait(self, limit: float | None) -> None:
-        """Wait until something changes, at most `limit` seconds; None for no limit."""
+        """Wait until the node's role, leader or term changes, or until the node leaves consensus.
+
+        Return after `limit` seconds in any case, unless `limit` is None.
+        """
         if self._changed is None:
             self._changed = asyncio.get_running_loop().create_future()
         await asyncio.wait([self._changed], timeout=limit)

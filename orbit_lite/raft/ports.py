@@ -150,10 +150,12 @@ StateMachines: TypeAlias = Mapping[str, StateMachine | LargeStateMachine]
 
 
 class LogStore(Protocol):
-    """Where a node keeps what it must not forget. Its methods block; the driver calls them from one thread at a time.
+    """The durable storage of one Raft node: its term, vote, log entries and snapshot.
 
-    A writing method returns when its data is durable, and writes all of it or nothing. After an error (StoreFailed) the
-    store refuses all further writes, because nobody knows what a failed fsync has written.
+    The methods block. The node calls them from one thread at a time.
+
+    A method that writes is atomic, and returns only once its data is durable. After an error (StoreFailed), the store
+    refuses all further writes, because it is unknown what a failed fsync has written.
     """
 
     @property
@@ -259,13 +261,16 @@ class RaftTransport(Protocol):
     async def broadcast_heartbeat(
         self, nodes: Sequence[NodeId], request: AppendEntriesRequest
     ) -> list[AppendEntriesResponse]:
-        """Send to all nodes at the same time, and return the answers that came, in the order of `nodes`."""
+        """Send the heartbeat `request` to all `nodes` concurrently, and return their answers in the order of `nodes`.
+
+        Nodes that do not answer are left out of the result.
+        """
         ...
 
 
 @runtime_checkable
 class BoundTransport(Protocol):
-    """A transport that tells peers which node it belongs to, and so needs that node."""
+    """A transport that identifies its own node to the peers that it calls. It gets that node through `bind`."""
 
     def bind(self, node: Any) -> None:
         """Tell the transport which node it belongs to. Called once, before the first request.
@@ -281,11 +286,14 @@ class AskingTransport(Protocol):
     """A transport that can ask nodes who they are, and who is in the cluster."""
 
     async def ask_who(self, target: NodeId) -> Introduction:
-        """Ask the node's address which node answers there. Raises NodeNotFound when the address is unknown."""
+        """Call the address that is known for `target`, and ask the node there to describe itself.
+
+        That node may turn out not to be `target`. Raises NodeNotFound if no address is known.
+        """
         ...
 
     def heard_from(self, target: NodeId) -> Introduction | None:
-        """Return the node's last introduction, however old, or None."""
+        """Return the latest description of itself that `target` has sent, however old, or None if there is none."""
         ...
 
     async def ask_around(self) -> Sequence[Introduction]:
@@ -310,8 +318,10 @@ class LiteRaftTransport(RaftTransport, Protocol):
     ) -> InstallSnapshotResponse: ...
 
     async def send_transfer_vote(self, target: NodeId, request: VoteRequest) -> VoteResponse:
-        """Send the RequestVote of a candidate that the leader chose: voters may grant it although they hear the
-        leader."""
+        """Send a RequestVote that is part of a leadership transfer: the leader has asked this node to take over.
+
+        A voter may grant such a request even if it has heard from the leader recently.
+        """
         ...
 
     async def send_timeout_now(self, target: NodeId, request: TimeoutNowRequest) -> TimeoutNowResponse: ...
@@ -319,13 +329,19 @@ class LiteRaftTransport(RaftTransport, Protocol):
     async def send_read_index(self, target: NodeId, request: ReadIndexRequest) -> ReadIndexResponse: ...
 
     async def forward_proposal(self, target: NodeId, commands: Sequence[RaftCommand]) -> tuple[int, int]:
-        """Let the leader append commands, and return (term, index of the first). Raises NotLeader, ProposalDropped."""
+        """Send commands to the leader `target`, which appends them to its log.
+
+        Return the term and the log index of the first command. Raises NotLeader, ProposalDropped.
+        """
         ...
 
     def fetch_state(self, target: NodeId, machine: str, index: int) -> AsyncGenerator[StatePiece, None]:
-        """Ask a member for a `LargeStateMachine`'s state that includes the entry `index`; see `StatePiece`."""
+        """Ask a member to stream the state of the `LargeStateMachine` named `machine`, and yield the pieces.
+
+        The state must include the log entry at `index`. `StatePiece` describes the stream.
+        """
         ...
 
     async def update_node_address(self, node_id: NodeId, address: str) -> None:
-        """Set the node's endpoint URL; an empty one forgets the node."""
+        """Set the URL at which the transport calls a node. An empty `address` makes it forget the node."""
         ...

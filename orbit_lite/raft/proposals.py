@@ -47,7 +47,10 @@ class Deadlines:
         self._due = math.inf
 
     def add(self, proposal: asyncio.Future[Any], deadline: float) -> None:
-        """Fail the proposal with Overdue at a time of the event loop, unless it is removed first."""
+        """Make the future `proposal` fail with Overdue at `deadline`, a time on the event loop's clock.
+
+        That does not happen if the future is removed from this object first.
+        """
         self._deadlines[proposal] = deadline
         if deadline < self._due:
             self._arm(deadline)
@@ -74,14 +77,14 @@ class Deadlines:
             self._arm(due)
 
     def stop(self) -> None:
-        """Cancel the timer until the next `add`."""
+        """Cancel the timer that checks the deadlines. The next call of `add` starts it again."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._due = None, math.inf
 
 
 class Overdue(Exception):
-    """The deadline of a wait has passed."""
+    """The error with which `Deadlines` fails a future that has no result by its deadline."""
 
 
 class Proposals:
@@ -108,7 +111,9 @@ class Proposals:
         return sum(map(len, self._waiting.values())) if self._waiting else 0
 
     def wait(self, term: int, index: int, *, applied: int, proposal: Proposal | None = None) -> Proposal:
-        """Return a future for the result of the entry at `index`. It fails with ProposalLost if the term differs.
+        """Return a future for the result of the log entry at `index`.
+
+        The future fails with ProposalLost if the entry that is applied at that index has another term than `term`.
 
         Args:
             applied: the index of the last applied entry.
@@ -127,7 +132,10 @@ class Proposals:
         return result
 
     def applied(self, term: int, index: int, outcome: bytes | OrbitError) -> None:
-        """Hand out the result of an applied entry. Call this for each entry, in order."""
+        """Pass the result of an applied log entry to the callers that wait for it.
+
+        Call this for each applied entry, in the order of the log.
+        """
         if term > self._term:
             self._term = term
             self._give_up_earlier_terms(index)
@@ -137,11 +145,13 @@ class Proposals:
             _settle(result, index, term, outcome)
 
     def recognise(self, command: object, outcome: bytes | OrbitError) -> None:
-        """If `command`, which was just applied, is one that this node has forwarded, give `outcome` to its proposer.
+        """Deliver the outcome of a command that was just applied, if this node has forwarded it to the leader.
 
-        Normally a proposal is matched to its result by its log index, which the leader must report first. Matching the
-        command itself saves that wait. It works only for the commands in `batches`. Those are unique, because each
-        carries its author's name and a sequence number.
+        Normally a proposal is matched to its outcome by its log index, which the leader must report first. This method
+        compares the commands themselves, and so saves that wait.
+
+        It works only for the commands in the attribute `batches`. No two of those are equal, because each carries its
+        author's name and a sequence number.
         """
         for proposal, batch in self.batches.items():
             if batch == command:
@@ -159,20 +169,23 @@ class Proposals:
                     self.forget(place, result)
 
     def forget(self, index: int, result: asyncio.Future[bytes]) -> None:
-        """Drop a caller that no longer waits."""
+        """Stop tracking the future `result` for the log entry at `index`, because its caller no longer waits."""
         kept = [item for item in self._waiting.pop(index, ()) if item is not result]
         if kept:
             self._waiting[index] = kept
 
     def skipped(self, index: int) -> None:
-        """Fail the proposals that wait for entries up to `index`. A snapshot replaced those, without their results."""
+        """Fail the proposals that wait for log entries up to `index`, with ProposalLost.
+
+        Call this when the node has got a snapshot in place of those entries. A snapshot does not give their results.
+        """
         self._recent.clear()
         for skipped in [waiting for waiting in self._waiting if waiting <= index]:
             for result in self._waiting.pop(skipped):
                 settle([result], ProposalLost(f"entry {skipped} arrived in a snapshot, without its result"))
 
     def fail_all(self, error: OrbitError) -> None:
-        """Fail all callers, later ones too, because nothing will be applied any more."""
+        """Fail all waiting proposals, and any that are added later, because this node will apply no more entries."""
         if error.executed is Executed.NO:  # the others may yet commit these entries
             error = ProposalLost(f"this node has left consensus: {error.message}", retryable=False)
         self._end = error

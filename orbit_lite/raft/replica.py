@@ -43,7 +43,10 @@ _PART = 1024 * 1024
 
 @dataclass(eq=False, repr=False)
 class Replica:
-    """Connects the core, which reports committed entries, with the state machines."""
+    """Applies the log entries that the Raft core has committed to the state machines.
+
+    It also writes the state machines' snapshots, and restores the machines from a snapshot.
+    """
 
     core: RaftCore
     machines: Machines
@@ -194,7 +197,7 @@ class Replica:
             self._reads = [(wanted, done) for wanted, done in self._reads if wanted > index]
 
     def give_up(self, error: OrbitError) -> None:
-        """Fail all callers that wait for an entry, later ones too."""
+        """Raise `error` in all callers that wait for a log entry to be applied, and in any that begin to wait later."""
         self._given_up = error
         settle([done for _, done in self._reads], error)
         self._reads.clear()
@@ -286,7 +289,10 @@ class Replica:
 
 
 def parts_of(store: LogStore, meta: SnapshotMeta) -> Iterator[bytes]:
-    """Read a stored snapshot, a megabyte at a time. Raises StoreCorrupt; LookupError when it was replaced."""
+    """Yield the bytes of the stored snapshot `meta`, a megabyte at a time.
+
+    Raises StoreCorrupt if the snapshot is damaged, and LookupError if a newer snapshot has replaced it.
+    """
     at = 0
     while at < meta.size:
         part = store.read_snapshot(meta, at, _PART)

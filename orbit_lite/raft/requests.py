@@ -94,7 +94,10 @@ class Requests:
             raise NotLeader(f"{self._core.node_id} was removed from the cluster: ask a member", retryable=False)
 
     async def _may_retry(self, deadline: float) -> bool:
-        """Wait before a refused request is repeated. Return False if that cannot help, or no time is left."""
+        """Decide whether to retry a proposal or read that was refused. If so, pause briefly and return True.
+
+        Return False if a retry cannot succeed, or if the deadline is too near.
+        """
         driver = self._driver
         if not driver.is_running:
             return False
@@ -197,7 +200,10 @@ class Requests:
                     raise ProposalDropped(f"state machine {kind!r} was not introduced in time: {error}") from error
 
     async def _check_kind(self, kind: str, deadline: float) -> None:
-        """Wait until all members are known to have the state machine `kind`. Errors name the member at fault."""
+        """Wait until all members are known to have the state machine named `kind`.
+
+        If a member lacks the machine, or does not answer by `deadline`, raise an error that names this member.
+        """
         peers = self._driver.peers
         is_optional = kind in self._driver.replica.machines._optional
         if self._core.role is not Role.LEADER and kind not in _BUILT_IN:
@@ -219,7 +225,10 @@ class Requests:
             raise self._unconfirmed or NotLeader(late, leader=self._core.leader) from error
 
     def _submit(self, command: LiteCommand) -> Proposal:
-        """Append the command, or send it to the leader."""
+        """Append a command to the log if this node is the leader, and otherwise forward it to the leader.
+
+        Return the future of the command's result.
+        """
         driver = self._driver
         if self._core.role is Role.LEADER:
             return driver.place(Proposal(), *driver.append([command]))

@@ -54,10 +54,12 @@ class _Session:
 
 
 class Sessions:
-    """The replicated table of proposals' results, by client and sequence number, which recognises retries.
+    """A replicated table that remembers the results of proposals, by client name and sequence number.
+
+    A retried proposal gets its earlier result from this table, and is not applied again.
 
     Args:
-        limit: the most sessions to remember.
+        limit: the most clients to remember.
     """
 
     def __init__(self, limit: int) -> None:
@@ -249,7 +251,7 @@ class OwnSession:
         return self._seq, max(since, 1)
 
     def end(self, seq: int) -> None:
-        """Note that a proposal will not be retried any more."""
+        """Record that the proposal with the sequence number `seq` is no longer pending, and will not be retried."""
         del self._pending[seq]
 
 

@@ -130,7 +130,7 @@ class StoreThread(Executor):
             self._failed(error)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """Refuse new jobs. The thread ends after those that it has."""
+        """Refuse new jobs. The thread ends once it has run the jobs that are already queued."""
         self._is_shut = True
         self._jobs.put(None)
         if wait and self._thread is not None:

@@ -89,7 +89,10 @@ class StateSource:
         return unless_stalled(self._send(name, index))
 
     def check_whole(self, name: str) -> None:
-        """Raise ClusterError if the state machine is being restored, since its `snapshot` could be incomplete."""
+        """Raise ClusterError if the state machine `name` is being restored from another member's copy.
+
+        Its state may be incomplete meanwhile, and so must not be sent.
+        """
         if name in self.restoring:
             raise ClusterError(f"{self._node_id} gets the state of {name!r} itself", code=Status.UNAVAILABLE)
 
@@ -151,8 +154,9 @@ class StateFetcher:
     """Copies the state of a `LargeStateMachine` from another member, when this node's own copy is missing or too old.
 
     Args:
-        source: the object that sends this node's states to other members. It is told while a state is being replaced,
-            so that it does not send an incomplete state. It also holds the progress meters of all transfers.
+        source: the object that sends this node's states to other members. The fetcher records in `source` which states
+            it is replacing, so that no incomplete state is sent. `source` also holds the progress meters of all
+            transfers.
     """
 
     def __init__(self, core: RaftCore, transport: RaftTransport, source: StateSource | None = None) -> None:
@@ -217,7 +221,10 @@ class StateFetcher:
     async def _receive(
         self, name: str, machine: LargeStateMachine, last: int, peer: NodeId, answer: AsyncGenerator[StatePiece, None]
     ) -> None:
-        """Restore a state machine from the stream of pieces that one member sends. Raises as `_restore` does."""
+        """Restore a state machine from the stream of pieces that one member sends.
+
+        Raises _MachineFailed if the machine is at fault, and OrbitError or OSError if another attempt may succeed.
+        """
 
         async def await_log() -> None:
             self.index = arrival.index
@@ -238,7 +245,10 @@ class StateFetcher:
             self._source.restoring.discard(name)
 
     def _sources(self, name: str, last: int) -> Iterator[tuple[LiteRaftTransport, NodeId]]:
-        """Yield the other members, the leader last: it has the most to do. Raises StoreCorrupt if there is none."""
+        """Yield each other member that can be asked for a state machine's state, together with the transport.
+
+        The leader comes last, because it is the busiest. Raises StoreCorrupt if no member can be asked.
+        """
         core = self._core
         peers = [member.node_id for member in core.configuration.members if member.node_id != core.node_id]
         if self._transport is None and peers:
@@ -372,7 +382,10 @@ def _restore(name: str, machine: LargeStateMachine, arrival: _Arrival, pieces: I
 
 
 def _skip(pieces: Iterator[bytes]) -> None:
-    """Read and discard the pieces that a state machine has left unread, to learn whether all of them have arrived."""
+    """Read and discard the rest of the stream `pieces`, which a state machine has not read to its end.
+
+    Only the end of the stream shows whether the whole state has arrived.
+    """
     with suppress(OrbitError, OSError):
         for _ in pieces:
             pass

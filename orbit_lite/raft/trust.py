@@ -83,13 +83,14 @@ class Introduction:
     """A node's answer when a peer asks who it is.
 
     Attributes:
-        store: the id and incarnation of its log store, as `store_name` joins them.
-        founding: the `founding_id` of its cluster; empty if it has none.
-        position: its term and the last durable index of its log, or None.
-        members: the members in its configuration, each with its store, or with "" where that is unknown.
-        kinds: the kinds of entries that it can apply.
-        lacks: why it does not have the whole state yet; empty once it does.
-        addresses: where it reaches the members that have no address in the configuration.
+        store: the name of the node's log store, which includes the store's id; see `store_name`.
+        founding: the id that distinguishes the node's cluster from others of the same name; empty if it has none.
+        position: the node's term and the last durable index of its log, or None.
+        members: the members in the node's configuration, each with the name of its log store, or with "" if that is
+            unknown.
+        kinds: the kinds of log entries that the node can apply, mostly names of state machines.
+        lacks: why the node does not have the whole replicated state yet; empty once it does.
+        addresses: the addresses that the node uses for those members whose addresses are not in the configuration.
     """
 
     cluster_id: str
@@ -203,11 +204,12 @@ def check_store(node_id: NodeId, store: str, remembered: str | None, who: str | 
 def introduce(
     cluster_id: str, node_id: NodeId, store: str, to: NodeId, to_store: str | None, *, founding: str = ""
 ) -> dict[str, str]:
-    """Return the request metadata that identifies this node, and the receiver that it expects.
+    """Return the metadata for an outgoing Raft request. It identifies both this node and the intended receiver.
 
     Args:
-        to_store: the receiver's store, if known.
-        founding: the `founding_id` of this node's cluster.
+        store: the name of this node's log store.
+        to_store: the name of the receiver's log store, if known.
+        founding: the id that distinguishes this node's cluster from others of the same name.
     """
     said = {CLUSTER: cluster_id, NODE: str(node_id), STORE: store, TO_NODE: str(to)}
     if founding:
@@ -249,13 +251,18 @@ def check_sender(
     *,
     founding: str = "",
 ) -> tuple[NodeId, str]:
-    """Check the cluster and store that a request's metadata names, and return the sender's id and store.
+    """Check the sender's cluster and log store, as a request's metadata names them.
 
-    This does not check that the sender is a member. Raises ClusterMismatch, FoundedApart, WipedNode.
+    Return the sender's node id and the name of its log store. This does not check that the sender is a member.
 
     Args:
-        known: the remembered store of each member.
-        founding: the `founding_id` of this node's cluster.
+        known: the name of the log store that this node remembers for each member.
+        founding: the id that distinguishes this node's cluster from others of the same name.
+
+    Raises:
+        ClusterMismatch: the sender belongs to a cluster of another name, or does not identify itself.
+        FoundedApart: the sender belongs to another cluster of the same name.
+        WipedNode: the sender has lost its log store, or runs on an outdated copy of it.
     """
     theirs, text, store = _read(metadata, CLUSTER), _read(metadata, NODE), _read(metadata, STORE)
     if theirs is not None and theirs != cluster_id:
@@ -269,7 +276,11 @@ def check_sender(
 
 
 def check_receiver(metadata: Said, node_id: NodeId, store: str) -> None:
-    """Check that a request is addressed to this node and its store. Raises ClusterMismatch, WipedNode."""
+    """Check that a request's metadata names this node and its log store as the intended receiver.
+
+    Raises ClusterMismatch if the request is meant for another node. Raises WipedNode if this node has lost the log
+    store that the sender expects, or runs on an outdated copy of it.
+    """
     meant, meant_store = _read(metadata, TO_NODE), _read(metadata, TO_STORE)
     if meant is not None and meant != str(node_id):
         raise ClusterMismatch(f"this is {node_id}, not {quote(meant)}")

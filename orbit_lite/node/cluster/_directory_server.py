@@ -42,7 +42,10 @@ class DirectoryServer(Protocol):
 
 
 def connect(url: str, config: NodeConfig) -> DirectoryServer:
-    """Return a client of the server at the URL. Raises ConfigurationError."""
+    """Return a client of the etcd or PostgreSQL server at `url`, which keeps the directory of actors.
+
+    Raises ConfigurationError.
+    """
     if url.startswith(DATABASE_SCHEMES):
         return _PostgresServer(url, config)
     return _EtcdServer(url, config)

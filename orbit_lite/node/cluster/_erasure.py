@@ -140,7 +140,10 @@ class Eraser:
         return "; ".join(filter(None, problems))
 
     async def _drop_log(self) -> str:
-        """Take a snapshot that leaves none of the present entries in the log. Return what prevented it, or ""."""
+        """Remove all current entries from this node's Raft log, by taking a snapshot that covers them.
+
+        Return "" on success, or else the reason why the entries could not be removed.
+        """
         consensus, loop = self._consensus, asyncio.get_running_loop()
         if not self._records.applied_index:  # no actor has saved anything, and the members may be too old for a tick
             await consensus.take_snapshot()

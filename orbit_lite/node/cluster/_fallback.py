@@ -111,7 +111,10 @@ class Fallback:
 
     @property
     def asks_others(self) -> bool:
-        """Whether other members answer for this node, because it has left consensus or is behind."""
+        """Whether this node must pass its requests to other members, instead of using its own Raft log.
+
+        That is so if the node has left consensus, or if it lags behind the cluster's log.
+        """
         return self.is_on or self.is_behind
 
     async def _watch_lag(self, directory: ReplicatedDirectory) -> None:
@@ -164,7 +167,10 @@ class Fallback:
         return [url for node_id in others if (url := consensus.get_address(node_id) or known.get(node_id))]
 
     def check(self) -> bool:
-        """Return whether the node has left consensus. On first noticing that, start stopping the node's actors."""
+        """Return whether the node has left consensus, as it does after a failure of its disk.
+
+        The first call that returns True also begins to deactivate the node's actors, in the background.
+        """
         if not self.is_on and not self._is_closed and self._is_out() and self._addresses():
             self.is_on = True
             asyncio.get_running_loop().call_soon(self._end_waits)  # one of them may be running
@@ -331,7 +337,11 @@ class Fallback:
 
 
 class _Log:
-    """Proposes entries through the node's own consensus, or through another member while the fallback is in use."""
+    """Proposes commands to the cluster's Raft log.
+
+    It normally uses this node's own consensus. While this node has left consensus or lags behind, it sends the commands
+    to another member instead.
+    """
 
     def __init__(self, raft: NodeConsensus, fallback: Fallback) -> None:
         #: A log index that the other member had applied when it last answered.

@@ -30,7 +30,8 @@ _WITNESSES: Final = 2
 class Reachability:
     """Checks that other members can call this node.
 
-    The check is repeated for each new lease, since the node may have lost its last lease for being unreachable.
+    The check is repeated each time that the node gets a new lease (its permission to run actors). The node may have
+    lost the previous lease because it was unreachable.
     """
 
     def __init__(self, node: LocalNode, directory: EtcdDirectory) -> None:
@@ -40,7 +41,10 @@ class Reachability:
         self._directory = directory
 
     async def watch(self) -> NoReturn:
-        """Check the node's address after each registration, and keep `problem` up to date, until cancelled."""
+        """Check that other members can call this node, each time that it has registered in the directory.
+
+        The attribute `problem` says why they cannot, or is empty. Runs until cancelled.
+        """
         session = self._directory.session
         checked_registration = 0
         suspicion = ""

@@ -36,7 +36,10 @@ _LEAVE = 0.5
 
 
 class AnnouncedMembership(Membership):
-    """The `Membership` of a node without Raft or `directory`: nodes announce themselves to each other."""
+    """The `Membership` of a node that has neither Raft nor an external directory (the setting `directory`).
+
+    Such nodes learn of each other by regularly sending each other their own descriptions, called announcements.
+    """
 
     agrees_on_homes = False
     directory: AnnouncedDirectory
@@ -65,11 +68,14 @@ class AnnouncedMembership(Membership):
         return Part("announcements", start=self._join, drain=self._retreat, share=0.2, close=self._leave)
 
     def facts(self, facts: Facts) -> Facts:
-        """Return the readiness facts, with the reason why the other nodes refuse this node, if they do."""
+        """Return a copy of `facts`, from which the node's readiness is judged, with `refusal` filled in.
+
+        That field says why the other nodes refuse to admit this node. It is empty if they do not refuse.
+        """
         return replace(facts, refusal=self._announcer.refusal)
 
     def set_seeds(self, seeds: Mapping[NodeId, str]) -> None:
-        """Replace the nodes that the configuration names, and announce this node to them."""
+        """Replace the list of seed nodes, and start sending this node's description to the new seeds."""
         self.directory.table.set_seeds({**self._node.config.partners, **seeds})
         for endpoint in seeds.values():
             self._announcer.add(endpoint, is_seed=True)
@@ -89,7 +95,10 @@ class AnnouncedMembership(Membership):
         self._announcer.announce_soon()
 
     async def _retreat(self, limit: float) -> None:
-        """Tell the other nodes that this one drains, so that they place nothing new here."""
+        """Tell the other nodes that this node is draining, so that they assign no more actors to it.
+
+        If another node is active, this node stops its actors first, because that node may start them at once.
+        """
         actors = self._node.actors
         try:
             if sum(view.is_active for view in self.directory.members()) > 1:
@@ -113,7 +122,11 @@ class AnnouncedMembership(Membership):
     # ------------------------------------------------------------ other nodes
 
     async def take_in(self, announcement: Announcement, *, host: str) -> None:
-        """Admit a node that announces itself, and stop the actors that now belong to it. See `Announcer.hear`."""
+        """Admit another node to the cluster, after that node has sent its description in `announcement`.
+
+        Some of this node's actors may now be assigned to the new node. Wait briefly until they have stopped here. See
+        `Announcer.hear` for the checks and errors.
+        """
         await self._announcer.hear(announcement, host=host)
         if self._moves.running:
             await asyncio.wait(list(self._moves.running), timeout=_MOVE)

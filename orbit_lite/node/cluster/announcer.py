@@ -96,7 +96,10 @@ class Announcer:
                     await asyncio.gather(*(told.wait() for told in waiting))
 
     def add(self, endpoint: str, *, is_seed: bool = False) -> None:
-        """Announce to this endpoint from now on, unless it is our own or known already."""
+        """Start sending this node's description to `endpoint` regularly.
+
+        Nothing new is started if the endpoint is this node's own, or if it gets the description already.
+        """
         if self._is_closed or endpoint == self.describe().node.url:
             return
         if (known := self._peers.get(endpoint)) is not None:
@@ -124,7 +127,10 @@ class Announcer:
             peer.has_news.set()
 
     async def announce_now(self, timeout: float) -> None:
-        """Announce to all peers at the same time, and wait at most `timeout` seconds. Failures are not raised."""
+        """Send this node's description to all peers concurrently, and wait at most `timeout` seconds.
+
+        Failures are not raised.
+        """
         attempts = asyncio.gather(*map(self._announce, self._peers.values()), return_exceptions=True)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
@@ -180,7 +186,7 @@ class Announcer:
         self._peers.pop(peer.endpoint, None)
 
     async def _announce(self, peer: _Peer) -> bool:
-        """Announce once. Return whether the peer answered."""
+        """Send this node's description to one peer, once. Return whether the peer has answered."""
         client = AdminClient(self.pool.channel(peer.endpoint, retry=False))
         try:
             answer = await client.announce(self.describe(), timeout=_ANNOUNCEMENT)
@@ -216,10 +222,12 @@ class Announcer:
     # ------------------------------------------------------------ who somebody is
 
     async def hear(self, announcement: Announcement, *, host: str = "") -> None:
-        """Admit a node that has announced itself, once its address has answered.
+        """Admit another node to the cluster, after that node has sent its description in `announcement`.
+
+        First verify the description, by calling the node back at the address that it has announced.
 
         Args:
-            host: the caller's host, for the limit on concurrent checks.
+            host: the host from which the announcement came. Each host may cause only a few verifications at a time.
 
         Raises:
             ClusterError: the node is not who it claims to be.
@@ -334,7 +342,10 @@ class _Peer:
 
 @dataclass(slots=True, eq=False)
 class _Checks:
-    """Counts and limits the pending checks of the addresses that one host has announced."""
+    """Counts and limits the pending address checks that one host has caused.
+
+    When a host announces a node, this node checks the announced address by calling it.
+    """
 
     turns: asyncio.Semaphore
     count: int = 0

@@ -130,7 +130,7 @@ class ReplicatedState:
         return node_id in self.directory.nodes or node_id in self.consensus.get_cluster_nodes()
 
     def standing(self) -> ConsensusFacts:
-        """Return the node's state in the consensus."""
+        """Return the facts about this node's Raft consensus that help decide whether the node is ready to serve."""
         return ConsensusFacts()
 
 
@@ -351,7 +351,7 @@ class NodeConsensus(ReplicatedState):
         self.joining.start(self._node.info.url, was_member=kept is not None and kept.is_member)
 
     def _check_formats(self, release: str) -> None:
-        """Raise ConfigurationError if the snapshot or the log has entries that a release cannot apply."""
+        """Raise ConfigurationError if the Raft snapshot or log has data that is too new for `release` of orbit-lite."""
         stored = self.store.load()
         used = {entry.command.kind for entry in stored.entries if isinstance(entry.command, LiteCommand)}
         if stored.snapshot is not None:

@@ -293,9 +293,10 @@ class PostgresStorage(Storage):
             await self._database.close()
 
     async def _leave(self) -> None:
-        """Delete the database row that shows that this node runs.
+        """Delete the database row by which this node shows other nodes that it is running.
 
-        Other clusters that use the same schema then take over the node's work at once.
+        Nodes of other clusters may use the same database schema. They can then take over this node's work at once,
+        without waiting for the row to expire.
         """
         presence = self._store.presence
         if presence.has_row and not self._store.problem:
@@ -330,10 +331,10 @@ class SchemaLease:
         self._seen: set[int] = set()
 
     async def join(self) -> None:
-        """Take the lease, or share it with the other members of this node's cluster.
+        """Reserve the database schema for this node's cluster, unless another member has reserved it already.
 
         Raises:
-            ConfigurationError: another cluster is running in the schema.
+            ConfigurationError: another cluster is running, and uses the schema.
             StateUnavailable: the database is down, or another cluster may still be running. Try again.
         """
         if self.is_joined:

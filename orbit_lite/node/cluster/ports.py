@@ -20,7 +20,10 @@ __all__ = ["Membership", "Storage"]
 
 
 class Membership(Protocol):
-    """How a node belongs to its cluster: its directory, and the parts that keep the directory up to date."""
+    """The interface through which a node joins its cluster, and learns about the other members.
+
+    It provides the node's directory of members and actors, and the components that keep that directory up to date.
+    """
 
     directory: Directory
     #: Parts that start before the node's actors, and stop after them.
@@ -94,9 +97,9 @@ class Storage(Protocol):
 
     @property
     def identity(self) -> str | None:
-        """A text that distinguishes these records from those of other clusters.
+        """A text that distinguishes this cluster's saved actor records from the records of other clusters.
 
-        It is empty while it is not known yet, and None if the records are not durable.
+        It is empty until the node knows the text, and None if the records are not durable.
         """
         return None
 

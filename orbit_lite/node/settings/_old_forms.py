@@ -106,7 +106,10 @@ def founding_alone(config: NodeConfig) -> NodeConfig:
 
 
 def renamed(name: str) -> str:
-    """Return the current key for the deprecated name of an override, with a warning. Return other names unchanged."""
+    """Translate a deprecated name of a setting, as used in `load_config(overrides=...)`, to the current name.
+
+    A deprecated name causes a warning. Any other name is returned unchanged.
+    """
     if name.startswith("actors."):
         key = name.replace("actors.", "actor_system.", 1)
     elif name.startswith("raft_") and name.removeprefix("raft_") in ("join", *RAFT_TIMINGS):

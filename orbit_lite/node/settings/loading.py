@@ -199,7 +199,10 @@ _TABLES = frozenset(key[:position] for key in _KEYS for position, char in enumer
 
 
 def _flatten(table: Mapping[str, object], file: Path, prefix: str = "") -> dict[str, object]:
-    """Return the values by dotted key. Raises ConfigurationError for an unknown setting."""
+    """Flatten the nested tables of a configuration file into one dict, with keys such as `protocols.grpc.port`.
+
+    Raises ConfigurationError for an unknown setting.
+    """
     flat: dict[str, object] = {}
     for name, value in table.items():
         key = prefix + name
@@ -279,7 +282,10 @@ class Reload:
 
 
 def reloadable(old: NodeConfig, new: NodeConfig) -> Reload:
-    """Return the changed settings, and whether a running node can apply them."""
+    """Compare two configurations, and return the keys of the settings that differ.
+
+    The keys come in two groups: the settings that a running node can apply, and those that need a restart.
+    """
     changed = [setting for setting in SETTINGS if _get(old, setting) != _get(new, setting)]
     return Reload(
         tuple(setting.key for setting in changed if setting.reloadable),

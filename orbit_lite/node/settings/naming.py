@@ -85,7 +85,10 @@ def holds_state(folder: Path) -> bool:
 
 
 def _trimmed(node_id: NodeId) -> NodeId:
-    """Return a node id without surrounding spaces, as settings read it. A saved name may have such spaces."""
+    """Return the node id with the spaces around its key and its namespace removed.
+
+    Such spaces are removed when an id is read from the settings, but an id that was saved earlier may still have them.
+    """
     return NodeId(trim(node_id.key) or node_id.key, trim(node_id.namespace) or node_id.namespace)
 
 

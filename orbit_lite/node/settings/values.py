@@ -116,7 +116,10 @@ class Contact(str):  # noqa: SLOT000  # a token is optional
 
 
 def _read_contacts(value: object) -> tuple[Contact, ...]:
-    """Read a list of contacts. Raises ValueError."""
+    """Parse the value of a setting that lists the addresses of nodes to join. Raises ValueError.
+
+    Each address may include a join token.
+    """
     expected = 'a list of addresses such as "HOST:PORT", or the line that `orbit-lite invite` prints'
     try:
         return tuple(dict.fromkeys(map(Contact.parse, words(value, expected))))

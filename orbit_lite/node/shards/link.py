@@ -35,12 +35,12 @@ _MOST_UNSENT: Final = 1 << 29
 
 
 class Link(asyncio.Protocol):
-    """One end of the control connection between two shards, on which each end can call the other's functions.
+    """One end of the control connection between two shards. Each end can call functions of the other end.
 
-    `serve` says what the other end may call. Follow `open` with `close`.
+    Register the functions that the other end may call with `serve`. If you call `open`, call `close` at the end.
 
     Args:
-        peer: the other end's name in errors.
+        peer: how error messages name the other end.
     """
 
     def __init__(self, peer: str) -> None:
@@ -68,7 +68,7 @@ class Link(asyncio.Protocol):
 
     @property
     def is_open(self) -> bool:
-        """Whether messages can leave."""
+        """Whether the connection is open, so that messages can be sent to the other shard."""
         return self._transport is not None and not self._transport.is_closing()
 
     def abort(self) -> None:
@@ -77,7 +77,7 @@ class Link(asyncio.Protocol):
             self._transport.abort()
 
     async def close(self) -> None:
-        """End the connection, and wait until the handlers are cancelled."""
+        """Close the connection, and wait until the running calls from the other end have been cancelled."""
         if self._transport is not None:
             self.flush()
             self.abort()
@@ -87,13 +87,17 @@ class Link(asyncio.Protocol):
     # ------------------------------------------------------------ sending
 
     def tell(self, name: str, *arguments: object) -> None:
-        """Call a plain function of the other end without waiting. No effect once the link is lost."""
+        """Call the synchronous function `name` in the shard at the other end, without waiting for a result.
+
+        This has no effect once the connection is lost.
+        """
         self._send(name, 0, arguments)
 
     def ask(self, name: str, *arguments: object) -> asyncio.Future[Any]:
-        """Begin to call a handler of the other end. Cancel the future to cancel the handler.
+        """Call the function `name` in the shard at the other end, and return a future for its result.
 
-        The future raises the handler's error, or ConnectionLost. It need not be awaited.
+        The future raises the function's error, or ConnectionLost. It need not be awaited. Cancelling it cancels the
+        function.
         """
         number, answer = next(self._numbers), self._loop.create_future()
         self._send(name, number, arguments)

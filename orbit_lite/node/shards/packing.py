@@ -31,7 +31,10 @@ _LIBRARY: Final = "orbit_lite."
 
 
 def pack(value: Any) -> Any:
-    """Return the value in a form that `json.dumps` takes. Raises SerializationError for a type that cannot travel."""
+    """Convert a value to a form that `json.dumps` accepts, so that it can be sent to another shard.
+
+    Raises SerializationError if values of its type cannot be sent.
+    """
     kind: Any = type(value)
     if kind in _SCALARS:
         return value
@@ -78,7 +81,7 @@ def _packer(kind: type) -> tuple[str, Callable[[Any], Any]]:
 
 @cache
 def _maker(name: str) -> Callable[[list[Any]], Any]:
-    """Return the function that makes a value of the named type from its parts."""
+    """Return the function that rebuilds a value of the type `name` from the items into which `pack` has split it."""
     if name in _COLLECTIONS:
         return _COLLECTIONS[name]
     if name == "scalar":

@@ -35,12 +35,14 @@ _UNTIL_REVOKED: Final = 1e18
 
 
 class Proxy:
-    """Serves the node's directory and records to one other shard, and tracks which actors that shard may run.
+    """Runs in shard 0, and gives one other shard access to the node's directory and saved actor records.
+
+    It also tracks which actors that shard may run.
 
     Args:
-        shard: the id of the served shard.
+        shard: the id of that other shard.
         count: the number of shards of the node.
-        silence: seconds for which the shard may run actors after a `tick`.
+        silence: the seconds for which each call of `tick` allows the shard to keep running actors.
     """
 
     def __init__(self, shard: NodeId, count: int, directory: Directory, records: Records, *, silence: float) -> None:
@@ -217,7 +219,7 @@ class Proxy:
         self._tell("set_awaited", addressable_type, self._directory.awaited(addressable_type))
 
     def ask_records(self, name: str, arguments: Iterable[object], options: Mapping[str, object]) -> object:
-        """Call the `Records` method with this name for the shard, and return its coroutine."""
+        """Call the method `name` of the node's `Records` on behalf of the other shard, and return the coroutine."""
         return getattr(self._records, name)(*arguments, **options)
 
     def check_life(self, actor: AddressableReference, epoch: int) -> None:

@@ -26,7 +26,10 @@ _MOST_ENDED: Final = 10_000
 
 
 class RemoteDirectory:
-    """The node's directory as a shard other than 0 sees it: a cache that shard 0 fills. Implements `Located`."""
+    """A cache of the node's directory, which a shard other than 0 uses to find actors and nodes.
+
+    Shard 0 has the real directory, and fills this cache. The class implements the protocol `Located`.
+    """
 
     def __init__(self, node_id: NodeId, link: Link) -> None:
         #: Monotonic time until which this shard may run its actors.
@@ -62,7 +65,7 @@ class RemoteDirectory:
             self._epochs.pop(reference, None)
 
     def set_home(self, reference: AddressableReference, home: NodeId) -> None:
-        """Cache the node of an actor that runs elsewhere."""
+        """Record in the cache that an actor runs on `home`, and not in this shard."""
         if len(self._homes) >= _MOST_HOMES:
             self._homes.clear()
         self._homes[reference] = home
@@ -75,7 +78,10 @@ class RemoteDirectory:
         self._awaited[addressable_type] = reason
 
     def set_members(self, changed: Mapping[NodeId, NodeInfo], gone: Collection[NodeId]) -> None:
-        """Apply a change of the members, and drop the cached homes, since actors may have moved."""
+        """Update the cached list of the cluster's members: add or replace those in `changed`, and remove `gone`.
+
+        Also clear the cache of actors' locations, because actors may have moved.
+        """
         self._members.update(changed)
         for node_id in gone:
             del self._members[node_id]
@@ -143,7 +149,7 @@ class RemoteDirectory:
 
 
 class RemoteDatabase:
-    """The node's `Database`, as one shard sees it."""
+    """The status of the node's external database, for a shard other than 0. Shard 0 keeps this status up to date."""
 
     def __init__(self, link: Link) -> None:
         self.last_outage = -math.inf
@@ -180,7 +186,7 @@ class RemoteRecords:
         link.serve(self.set_index, self.set_clock, self.transaction_ended, self.life_ended)
 
     def set_index(self, index: int) -> None:
-        """Store the log index that shard 0's records have reached."""
+        """Store the index of the log entry up to which shard 0 has applied changes to the actors' records."""
         self.index = index
 
     def set_clock(self, base_ms: int) -> None:

@@ -52,13 +52,13 @@ class Report:
     plain_samples: Sequence[PlainSample] = ()
 
     def samples(self) -> Iterator[Sample]:
-        """Yield what the shard has counted since its start."""
+        """Yield the metrics in this report as `Sample` objects. They cover the time since the shard's start."""
         for name, labels, value in self.plain_samples:
             yield Sample(name, Histogram.load(value) if isinstance(value, tuple) else value, labels)
 
 
 def plain(samples: Iterable[Sample]) -> list[PlainSample]:
-    """Return the samples in a form that can be sent."""
+    """Convert metric samples to plain tuples of (name, labels, value), which can be sent to another shard."""
     return [
         (one.name, one.labels, one.value.dump() if isinstance(one.value, Histogram) else one.value) for one in samples
     ]
@@ -86,7 +86,7 @@ def merge(samples: Iterable[Sample]) -> Iterator[Sample]:
 
 
 class ShardTraceback(Exception):
-    """The text of an exception that another shard has logged."""
+    """Stands in for an exception that another shard has logged. Its message is that exception's traceback."""
 
 
 class Forwarder(logging.Handler):
@@ -117,8 +117,8 @@ class Forwarder(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         """Send a log record to shard 0.
 
-        Where possible, the format string and its arguments are sent separately, instead of the formatted message.
-        Repeated log messages are recognised by their format string.
+        Where possible, the format string and its arguments are sent separately, instead of the formatted message. Shard
+        0 needs the format string to recognise messages that repeat.
         """
         try:
             fields = {name: _scalar(value) for name, value in vars(record).items()}

@@ -88,7 +88,10 @@ class Plan:
 
 @dataclass(slots=True)
 class _Certificates:
-    """The node's certificates, which shard 0 obtains and renews; see `CertificateSource`."""
+    """The `CertificateSource` of a shard other than 0. It only refers to the node's certificate files.
+
+    Shard 0 obtains and renews the certificates.
+    """
 
     node_id: NodeId
     files: CredentialFiles | None
@@ -164,7 +167,7 @@ class Shard:
         link.serve(actors.snapshot, actors.view, self.transactions, self.report, self.work, hosting.probation.verdict)
 
     def register(self, registration: Registration) -> None:
-        """Host an actor class. Raises ConfigurationError."""
+        """Load an actor class that shard 0 has sent, and let this shard run its actors. Raises ConfigurationError."""
         given = {name: load(value) for name, value in registration.given.items()}
         self._actors.registry.register(load(registration.cls), **given)
         self._on_loaded()
@@ -179,7 +182,10 @@ class Shard:
         self._protection.refresh()
 
     async def serve(self) -> None:
-        """Begin to take calls. Raises OrbitError."""
+        """Run the user's setup functions, start the shard's components, and begin to accept gRPC calls.
+
+        Raises OrbitError.
+        """
         await self._setup.run()
         self._on_loaded()
         await self._parts.start()
@@ -204,9 +210,10 @@ class Shard:
             self._directory.trim(self._actors.active)
 
     async def _enforce_lease(self) -> None:
-        """Deactivate this shard's actors whenever its lease expires. Runs until cancelled.
+        """Deactivate this shard's actors whenever its lease (its permission to run actors) expires.
 
-        Shard 0 normally orders that itself. This loop is for the case that shard 0 hangs.
+        Normally shard 0 tells this shard to deactivate them. This loop is a safeguard in case shard 0 hangs. It runs
+        until cancelled.
         """
         while True:
             left = self._directory.lease_ends - time.monotonic()
@@ -287,7 +294,13 @@ async def _run(control: socket.socket, listeners: Sequence[socket.socket]) -> No
 
 
 def run(control: int, unix: int, tcp: int) -> None:
-    """Run a shard in this thread. It owns the descriptors of its link and of its two listening sockets."""
+    """Run a shard in this thread, until the shard ends. The three file descriptors are closed then.
+
+    Args:
+        control: the socket of the control connection to shard 0.
+        unix: the Unix socket on which the shard listens.
+        tcp: the TCP socket on which the shard listens.
+    """
     with contextlib.ExitStack() as owned:
         sockets = [owned.enter_context(socket.socket(fileno=descriptor)) for descriptor in (control, unix, tcp)]
         for sock in sockets:

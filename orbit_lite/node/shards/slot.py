@@ -184,7 +184,10 @@ class Slot:
         self._inherited: list[Sample] = []  # what its predecessors have counted
 
     async def start(self) -> None:
-        """Start the shard, and return when it takes calls. Raises OrbitError; `stop` must follow in any case."""
+        """Start the shard, and return once it accepts calls. Raises OrbitError.
+
+        Call `stop` at the end, even if this method has failed.
+        """
         link = self._opened = Link(f"shard {self.index}")
         link.serve(self.reported, self.log)
         try:
@@ -204,7 +207,7 @@ class Slot:
         self._is_serving, self._silence = True, 0.0
 
     def attach(self, link: Link) -> None:
-        """Send the shard all commands and changes from now on."""
+        """Connect a shard that has just started. From now on, shard 0 sends it commands and updates over `link`."""
         self.link = link
         self.proxy.attach(link)
 
@@ -240,7 +243,10 @@ class Slot:
             _log.error("shard %d does not end: a method blocks its thread", self.index)
 
     async def _end(self, grace: float) -> str:
-        """End the shard, by force after `grace` seconds. Return how it ended, once none of its code can run."""
+        """Stop the shard, and kill it if it is still running after `grace` seconds.
+
+        Wait until none of the shard's code can run any more. Then return a text that says how the shard has ended.
+        """
         self.link, self._is_serving = None, False
         if self._opened is not None:
             await self._opened.close()
@@ -298,5 +304,5 @@ class Slot:
         self.report, self._silence = report, 0.0
 
     def log(self, fields: dict[str, Any], error: str, served: Sequence[str]) -> None:
-        """Log an event of the shard."""
+        """Write a log record that the shard has forwarded to shard 0. See `replay` for the arguments."""
         replay(self.index, fields, error, served)

@@ -263,9 +263,9 @@ class Supervisor:
                 await slot.proxy.release_lost()
 
     async def _follow_issued(self) -> None:
-        """Poll the cluster's record of certificates, and send it to the shards whenever it has changed.
+        """Poll the cluster's list of issued certificates, and send it to the shards whenever it has changed.
 
-        Polling is needed because the record calls no listener when a certificate is issued.
+        Polling is needed because there is no notification when a certificate is issued.
         """
         told = b""
         while True:
@@ -274,10 +274,10 @@ class Supervisor:
                 self._tell("set_certificates", told := record)
 
     def register(self, cls: type, given: Mapping[str, object]) -> None:
-        """Let all shards host an actor class.
+        """Send an actor class and its constructor's arguments to the other shards, so that they can run its actors.
 
-        Raises ConfigurationError if the class cannot be sent. If a running shard cannot import it, the node logs why,
-        and is not ready.
+        Raises ConfigurationError if the class cannot be sent. If a running shard cannot import the class, the node logs
+        the reason, and reports that it is not ready.
         """
         self._registrations.append(registration := registration_of(cls, given))
         for slot in self.slots:
@@ -381,7 +381,7 @@ class Supervisor:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """Why the shards keep the node from being ready."""
+        """A description of each problem of a shard that keeps the node from being ready. Empty if there is none."""
         return (*(slot.problem for slot in self.slots if slot.problem), *dict.fromkeys(self._refusals.values()))
 
     def merged(self, own: Iterable[Sample]) -> Iterator[Sample]:

@@ -30,7 +30,11 @@ _SEARCH = Backoff(0.2, 30.0)
 
 @dataclass(eq=False, repr=False)
 class Peers:
-    """Tells the transport the members' addresses, remembers their stores, and decides which nodes to trust."""
+    """Keeps track of the other nodes of a Raft cluster, and decides which calling nodes to trust.
+
+    It passes the members' addresses to the transport. It also remembers which log store each member has, in order to
+    notice a member that has lost its data.
+    """
 
     core: RaftCore
     cluster_id: str
@@ -59,12 +63,12 @@ class Peers:
     # ------------------------------------------------------------ addresses
 
     async def locate(self, node_id: NodeId, address: str) -> None:
-        """Tell the transport a node's address, if it needs addresses."""
+        """Pass another node's address to the transport. Do nothing unless it is a `LiteRaftTransport`."""
         if address and node_id != self._node_id and self._lite is not None:
             await self._lite.update_node_address(node_id, address)
 
     def follow(self, configuration: Configuration) -> None:
-        """Apply a new configuration: tell the transport the addresses that changed."""
+        """Adapt to a new Raft configuration, mainly by passing the members' changed addresses to the transport."""
         before, self._configuration = self._configuration, configuration
         if configuration is before:
             return
@@ -99,9 +103,10 @@ class Peers:
         return [node_id for node_id, address in self._unlisted().items() if not address]
 
     async def _search_addresses(self, transport: AskingTransport) -> None:
-        """Ask the known nodes for the addresses that this node lacks, until it has them all.
+        """Keep asking the known nodes for the members' addresses that this node lacks, until it has them all.
 
-        An answer never replaces an address, and the node at a new address must still identify itself.
+        An address that is known already is never replaced. A reported address is not trusted by itself: the node that
+        answers there must still identify itself as that member.
         """
         for rounds in count(1):
             for said in await transport.ask_around():
@@ -127,9 +132,10 @@ class Peers:
         return Introduction(self.cluster_id, name, mine, founding, position, members, self.kinds, addresses=addresses)
 
     def admit(self, node_id: NodeId, store: str) -> None:
-        """Check that a calling node is a member, or that a member has vouched for it.
+        """Check that a calling node is a member, according to this node's configuration or to another member's.
 
-        If not, start asking the known nodes for their members, and raise ClusterMismatch.
+        If it is not, raise ClusterMismatch. Also start asking the known nodes for their lists of members, in case this
+        node's information is out of date.
         """
         if self.core.is_member(node_id) or self._vouching.counts(node_id, store):
             return
@@ -228,7 +234,10 @@ class Peers:
             raise problem
 
     async def _survey(self, kind: str, needs_all: bool) -> OrbitError | None:
-        """Ask each member whether it can apply entries of this kind. Return the error for the proposer, or None."""
+        """Ask each member whether it can apply log entries of this kind, which is the name of a state machine.
+
+        Return None if all members can. Otherwise return the error with which a proposal of this kind must fail.
+        """
         if self._asking is None:
             return None
         for member in self.core.configuration.members:
@@ -291,7 +300,10 @@ class Peers:
             raise problem
 
     async def _meet(self, node_id: NodeId, store: str) -> OrbitError | None:
-        """Ask a member who it is, and remember its store. Return the error if the member is not accepted, or None."""
+        """Call a member to verify its identity, and remember which log store it has.
+
+        Return None on success. If the call or the verification fails, return the error.
+        """
         try:
             if self._asking is not None:
                 said = await self._asking.ask_who(node_id)

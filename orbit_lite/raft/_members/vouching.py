@@ -43,9 +43,9 @@ class Vouching:
         self.has_asked = False
 
     def counts(self, node_id: NodeId, store: str) -> bool:
-        """Return whether a known member has listed `node_id` as a member.
+        """Return whether another member has reported `node_id` in its list of the cluster's members.
 
-        Raises WipedNode if the node was listed with another log store than `store`.
+        Raises WipedNode if that list names another log store for the node than `store`.
         """
         if (known := self._stores.get(node_id)) is None:
             return False

@@ -32,7 +32,10 @@ def note_movement(raft: RaftState, leadership: Leadership) -> None:
 
 
 def stall_seconds(raft: RaftState, leadership: Leadership, progress: Progress) -> float:
-    """Return the seconds for which a stalled follower has accepted no entries, or 0 if it is not stalled."""
+    """Return for how many seconds a follower has accepted no entries if it is stalled, and otherwise 0.
+
+    A follower is stalled if it answers heartbeats, but has accepted none of its missing entries for too long.
+    """
     is_heard = raft.now - progress.last_contact < raft.config.election_timeout_max
     if is_heard and progress.last_contact >= _overdue_at(raft, leadership, progress):
         return raft.now - progress.taken_at

@@ -33,7 +33,7 @@ T = TypeVar("T")
 
 
 def encode_configuration(configuration: Configuration) -> bytes:
-    """Return canonical JSON: equal configurations give equal bytes."""
+    """Encode a cluster's configuration as canonical JSON, so that equal configurations give equal bytes."""
     document: dict[str, Any] = {
         "cluster_id": configuration.cluster_id,
         "members": [

@@ -63,7 +63,11 @@ class Duties:
         self.must_write_ballot, self.is_ballot_durable = True, False
 
     def answer(self, answer: Answer, write: int = 0) -> None:
-        """Queue an answer. It is sent once the term, the vote and the write with the number `write` are durable."""
+        """Queue an answer to a peer's request. It is sent only after this node's term and vote are on disk.
+
+        Args:
+            write: the sequence number of another write to the store that must be complete first, or 0 for none.
+        """
         self.answers.append((max(write, self._ballot_write), answer))
 
     def withdraw(self, term: int) -> None:

@@ -171,9 +171,12 @@ def _is_ours(raft: RaftState, configuration: Configuration) -> bool:
 
 
 def _take_entries(raft: RaftState, request: AppendEntriesRequest) -> bool:
-    """Append the new entries and replace those that conflict. Return False if the logs do not match before them.
+    """Add the entries of an AppendEntries to this node's log, replacing any entries that conflict with them.
 
-    Entries that agree stay, even those after the request's last: a late or repeated request must not shorten the log.
+    Return False if this log does not match the leader's log at `prev_log_index`.
+
+    Without a conflict, no entry is removed, even if the log goes on beyond the request's last entry. A late or repeated
+    request must not shorten the log.
     """
     log, entries = raft.log, request.entries
     prev_log_index = request.prev_log_index
@@ -220,7 +223,11 @@ def _hint(raft: RaftState, request: AppendEntriesRequest) -> int:
 
 
 def install_snapshot(raft: RaftState, request: InstallSnapshotRequest, token: object) -> None:
-    """Answer an InstallSnapshot (§7): take the chunk if it is the next one, and say where to continue."""
+    """Handle one chunk of the leader's snapshot (InstallSnapshot, §7).
+
+    The chunk is stored only if it is the next one that this node expects. The answer tells the leader the offset from
+    which to continue.
+    """
     meta = request.meta
     if not _is_sane_snapshot(raft, request) or not _follow(raft, request.term, request.leader_id):
         _answer_chunk(raft, token, 0)

@@ -55,7 +55,8 @@ def _node_bytes(node_id: NodeId) -> int:
 class RaftLog:
     """The entries of one node's Raft log that are in memory.
 
-    An index is *valid* from `base_index`, the last entry that was compacted, to `last_index`.
+    `base_index` is the index of the last entry that was compacted away. Some methods require a *valid* index, which is
+    any index from `base_index` to `last_index`, both included.
     """
 
     __slots__ = (
@@ -154,7 +155,7 @@ class RaftLog:
         return self.wire_bytes(index, self.last_index)
 
     def first_within(self, max_bytes: int, last: int) -> int:
-        """Return the smallest index from which the entries up to `last` have at most `max_bytes`."""
+        """Return the smallest index `first` such that the entries `first` to `last` total at most `max_bytes`."""
         end = max(0, last - self.base_index)
         return self.first_index + bisect_left(self._sizes, self._sizes[end] - max_bytes, 0, end)
 
@@ -169,7 +170,7 @@ class RaftLog:
         self.configuration_index, self.configuration = (self._configurations or [(0, _UNKNOWN)])[-1]
 
     def configuration_at(self, index: int) -> Configuration:
-        """Return the configuration in force at a valid index."""
+        """Return the cluster's configuration as of the entry at `index`, from `base_index` to `last_index`."""
         position = bisect_right(self._configurations, index, key=lambda known: known[0])
         return self._configurations[position - 1][1] if position else _UNKNOWN
 
@@ -204,7 +205,7 @@ class RaftLog:
         self.durable = min(self.durable, first - 1)
 
     def compact(self, first_index: int) -> None:
-        """Forget everything before first_index; first_index - 1 must be a valid index."""
+        """Drop the entries before `first_index` from memory. `first_index` may be at most `last_index + 1`."""
         count = first_index - 1 - self.base_index
         if count <= 0:
             return

@@ -98,9 +98,9 @@ class RaftCore(RaftState):
     def __init__(
         self, node_id: NodeId, config: RaftConfig, stored: Stored, *, now: float, random: Callable[[], float]
     ) -> None:
-        """Start from the store's contents. The first Ready sets the state machine to the stored snapshot, if any.
+        """Create the core from the contents of the node's store. Raises StoreCorrupt.
 
-        Raises StoreCorrupt.
+        If the store has a snapshot, the first `Ready` tells the driver to restore the state machine from it.
         """
         super().__init__(node_id, config, stored, now=now, random=random)
 
@@ -172,9 +172,10 @@ class RaftCore(RaftState):
     # ------------------------------------------------------------ inputs
 
     def _set_clock(self, now: float) -> None:
-        """Set the core's time, and restart the timeouts if a deadline is long past.
+        """Set the core's time to `now`. If the core's timer is long overdue, restart the timeouts.
 
-        Such a jump means that this process was suspended, so the silence of the other nodes proves nothing.
+        An overdue timer means that this process was suspended. It could not hear the other nodes meanwhile, so their
+        silence does not show that they have failed.
         """
         self.now = now
         if now - self.next_deadline > self.config.election_timeout_min:
@@ -196,7 +197,7 @@ class RaftCore(RaftState):
             self.next_deadline = now + self.config.heartbeat_interval  # our disk is slow, not the others: check again
 
     def receive(self, request: Request, *, token: object, now: float, transfer: bool = False) -> None:
-        """Handle a peer's request. A Ready returns the answer, now or later, exactly once.
+        """Handle a peer's request. The answer is handed out exactly once, in the next `Ready` or in a later one.
 
         Args:
             token: any object; it comes back with the answer. An AppendEntries with the token NOTICE gets no answer.
@@ -305,7 +306,11 @@ class RaftCore(RaftState):
         leader.expect_read(self, follower)
 
     def read(self, token: object, now: float) -> None:
-        """Ask up to which index a linearizable read must wait; a ReadState with the token follows. Raises NotLeader."""
+        """Begin a linearizable read. Raises NotLeader.
+
+        A later `Ready` has the answer, a `ReadState` with this `token`. It names the log index that must be applied
+        before the read may run.
+        """
         self._set_clock(now)
         leader.read(self, token, is_remote=False)
 
@@ -320,7 +325,7 @@ class RaftCore(RaftState):
     # ------------------------------------------------------------ outputs
 
     def has_ready(self) -> bool:
-        """Return whether `ready` has something to return."""
+        """Return whether the core has work for the driver, which the method `ready` would return."""
         duties = self.duties
         return bool(
             (self.applied < self.commit and self.applied < self.log.durable)
@@ -368,15 +373,16 @@ class RaftCore(RaftState):
         return ready
 
     def _take_back(self, applied: int) -> None:
-        """Rewind `applied`, so that the next Ready repeats the committed entries that the driver has not applied yet.
+        """Rewind the attribute `applied` to the last entry that the driver has really applied.
 
-        This has no effect if a leader's snapshot has replaced those entries.
+        The next `Ready` then hands out the later committed entries again. This has no effect if a snapshot from the
+        leader has replaced those entries.
         """
         if applied >= self.log.base_index:
             self.applied = applied
 
     def _begin_write(self, ready: Ready) -> None:
-        """Put the data that must be stored into the Ready (figure 2).
+        """Fill `ready` with the data for the next write to the store (Raft, figure 2: persistent state).
 
         A new commit index is stored along with other data, but never causes a write by itself.
         """
@@ -426,7 +432,10 @@ class RaftCore(RaftState):
         return is_due and not leader.is_sending_snapshot(self)
 
     def first_index_after(self, meta: SnapshotMeta) -> int:
-        """Return where the log in memory begins after a snapshot: some entries stay for followers that are behind."""
+        """Return the index of the first log entry to keep in memory once the snapshot `meta` is stored.
+
+        Some of the entries that the snapshot covers are kept, for followers that are behind.
+        """
         if meta.index < self.first_index:  # a leader's snapshot has overtaken it
             return meta.index + 1
         max_entries = self.config.snapshot_trailing_entries

@@ -42,7 +42,7 @@ class Rounds:
         self._unconfirmed.append((self.current, now))
 
     def confirm(self, number: int) -> None:
-        """Note that a majority has answered round `number`, and so all rounds before it."""
+        """Record that a majority has answered the heartbeats of round `number`. That confirms earlier rounds, too."""
         if number > self.confirmed:
             self.confirmed = number
             while self._unconfirmed and self._unconfirmed[0][0] <= number:
