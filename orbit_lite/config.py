@@ -215,7 +215,11 @@ def whole(default: int | None, low: int, high: int, *, none: str | None = None, 
 
 
 def number(default: float | None, low: float, high: float, *, none: str | None = None, **places: Any) -> Any:
-    """Declare a setting that is a number from `low` to `high`. `none` is the word for None, if that is allowed."""
+    """Declare a setting that is a number from `low` to `high`.
+
+    Args:
+        none: a word, such as "off", that users may write to set the value None. Without it, None is not allowed.
+    """
     return setting(default, _within(NUMBER, low, high, "from {:g} to {:g}", none), **places)
 
 
@@ -232,7 +236,11 @@ def seconds(
 
 
 def size(default: int | None, low: int, high: int, *, none: str | None = None, **places: Any) -> Any:
-    """Declare a setting that is a size of `low` to `high` bytes. `none` is the word for None, if that is allowed."""
+    """Declare a setting that is a size of `low` to `high` bytes.
+
+    Args:
+        none: a word, such as "off", that users may write to set the value None. Without it, None is not allowed.
+    """
     return setting(default, _within(SIZE, low, high, "from {} to {} bytes", none), **places)
 
 

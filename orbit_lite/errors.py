@@ -567,7 +567,7 @@ class WorkflowCancelled(InvocationFailed):
 
 
 class RunNotFound(InvocationFailed):
-    """The actor has no run of this id, or it has expired."""
+    """The actor has no workflow run with this id, or the run has expired."""
 
     code = Status.NOT_FOUND
     orb_code = "ORB-1402"

@@ -84,7 +84,10 @@ def culprit(message: betterproto.Message) -> tuple[str, Exception] | None:
 
 
 def check_own_values(message: betterproto.Message) -> None:
-    """Raise ValueError if a value cannot be written. Sub-messages and missing required fields are not checked."""
+    """Raise ValueError if a field of the message has a value that cannot be encoded.
+
+    This does not look into sub-messages, and does not check whether required fields are missing.
+    """
     state = raw_state(message)
     for field in plan_of(type(message)).fields:
         if field.kind == "message" or not is_sent(field, state.get(field.name)):

@@ -140,7 +140,7 @@ def _member_named(cls: Any, name: str) -> Any:
 
 
 def _from_string(cls: Any, name: str) -> Any:
-    """Return the member with this name in Python or in the .proto file. Raises ValueError."""
+    """Return the enum's member called `name`, which may be its Python name or its .proto name. Raises ValueError."""
     try:
         return _member_named(cls, name)
     except KeyError:

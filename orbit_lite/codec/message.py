@@ -130,7 +130,10 @@ class Message(betterproto.Message):
 
     @classmethod
     def _orbit_prepare(cls, plan: MessagePlan) -> None:
-        """Set up the class from its plan. Called once, before the first use of an instance."""
+        """Install the class's field defaults, `__setattr__` hook and constructor, as `plan` describes them.
+
+        This is called once for each message class, before the first use of an instance.
+        """
         for field in plan.fields:
             setattr(cls, field.name, _attribute(field, plan))
         cls._group_current = dict.fromkeys(plan.oneofs)  # type: ignore[assignment]  # betterproto stores None there too
@@ -164,10 +167,10 @@ class Message(betterproto.Message):
         self._orbit_check()
 
     def _orbit_own_post_init(self) -> None:
-        """Run the `__post_init__` that a subclass defines. In this base class, do nothing.
+        """Run a subclass's `__post_init__` without its wrapper. In this base class, do nothing.
 
-        A subclass's `__post_init__` is wrapped in a function that first stores all fields. The constructor has stored
-        the fields already, so it calls this method, which is the original without the wrapper.
+        The library wraps each subclass's `__post_init__` in a function that first stores all fields in the message.
+        The constructor stores the fields itself, so it calls this method to avoid storing them twice.
         """
 
     def _orbit_check(self) -> None:
@@ -298,7 +301,11 @@ class Message(betterproto.Message):
         return decode(cls, data)
 
     def is_set(self, name: str) -> bool:
-        """Return whether the field has been set. A sub-message that a read created, and nobody changed, is not set."""
+        """Return whether the field `name` has been set.
+
+        Reading an unset sub-message field creates an empty sub-message. That field still counts as unset until the
+        sub-message is changed.
+        """
         field = self._orbit_fields[name]
         value = self.__dict__.get(name)
         if value is None or value is UNSET or value is READ_TIMESTAMP or value is READ_DURATION:
@@ -409,7 +416,10 @@ def _is_not_default(field: FieldPlan, value: Any) -> bool:
 
 
 def _after_storing(post_init: Callable[[Any], None]) -> Callable[[Any], None]:
-    """Wrap a subclass's `__post_init__`, so that the fields are stored first even if it does not call `super()`."""
+    """Wrap a subclass's `__post_init__`, so that `Message.__post_init__` always runs before it.
+
+    That base method stores the message's fields, so it must run even if the subclass does not call `super()`.
+    """
 
     @functools.wraps(post_init)
     def store_and_call(message: Message) -> None:
@@ -455,7 +465,10 @@ def _unset_message(cls: type[betterproto.Message]) -> object:
 
 
 def _first_init(cls: type[Message]) -> Callable[..., None]:
-    """Return a temporary `__init__` that compiles the real `__init__` on first use, when all field types exist."""
+    """Return a temporary `__init__` for a message class, which compiles and runs the real `__init__` when called.
+
+    Compiling is put off because the types of some fields may not exist yet when the class is defined.
+    """
 
     def __init__(self: Message, /, *values: object, **named: object) -> None:  # noqa: N807
         plan_of(cls)

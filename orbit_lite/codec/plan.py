@@ -67,7 +67,10 @@ PACKABLE = frozenset(kind for kind, scalar in SCALARS.items() if scalar.wire_typ
 
 
 class Label(enum.Enum):
-    """How often a field may occur, and what its absence means."""
+    """Whether a protobuf field is single, optional, in a oneof, repeated or a map.
+
+    This determines how often the field may occur in a message, and what its absence means.
+    """
 
     IMPLICIT = "implicit"  # absent means default; for messages: absent
     EXPLICIT = "explicit"  # `optional`: when absent, it reads as `FieldPlan.default`
@@ -141,9 +144,9 @@ class MessagePlan:
         lean: whether the class derives from codec.Message, whose `__dict__` omits unset fields.
         unset: the values that `field_states` returns for unset fields.
         flat: whether it is a generated class whose fields are all non-repeated scalars. No field may be in a oneof, be
-            required, have a custom default or be a closed enum. A flat class has no hook. The library's own message
-            classes never count as flat, and so keep their hook. Existing programs may rely on it to clear a field, and
-            an upgrade of the library must not break them.
+            required, have a custom default or be a closed enum (an enum that accepts only its named numbers). A flat
+            class has no hook. The message classes that ship with this library never count as flat. Existing programs
+            may rely on the hook of those classes to clear a field, and an upgrade must not break such programs.
         nullable: whether the class derives from NullableMessage. In such a class, a field that distinguishes "unset"
             from its default (explicit presence) reads as None while it is unset.
         hookless: whether the class has no hook, so that its fields are as fast as a plain object's. This is true for
@@ -175,9 +178,10 @@ class MessagePlan:
 
 
 def plan_of(cls: type[betterproto.Message]) -> MessagePlan:
-    """Return the plan of a class.
+    """Return the `MessagePlan` that tells the codec about a message class's fields. It is built on first use.
 
-    Raises TypeError when it is not a betterproto message, or when betterproto's metadata does not suffice.
+    Raises TypeError if the class is not a betterproto message, or if betterproto's metadata does not describe its
+    fields fully.
     """
     # The plan is stored on the class: it lives as long as the class, and `vars` ignores a base class's plan.
     plan: MessagePlan | None = vars(cls).get("_orbit_plan")
@@ -220,7 +224,10 @@ def is_sent(field: FieldPlan, value: Any) -> bool:
 
 
 def _is_empty(field: FieldPlan, value: Any) -> bool:
-    """Return whether a list or map has no items, or a scalar encodes to the same bytes as its default."""
+    """Return whether a field's value is empty, so that the encoder may omit the field.
+
+    A list or map is empty if it has no items. A scalar is empty if it encodes to the same bytes as its default.
+    """
     if field.label is Label.REPEATED:
         return not (value if type(value) is list else list_to_send(value))
     if field.label is Label.MAP:
@@ -238,13 +245,14 @@ def has_content(message: betterproto.Message) -> bool:
 
 
 def converted(value: Any, cls: type[betterproto.Message]) -> Any:
-    """Return a sub-message in a form that the encoder of the class `cls` can read.
+    """Return the sub-message `value` in a form that the encoder of the class `cls` can read.
 
-    That is usually the value itself, even if it is an instance of a subclass. The exceptions are protobuf's well-known
-    types, such as Struct. Each has several interchangeable Python classes, which store their fields in different ways.
-    For such a value, the result may be a new instance of `cls` that shares the value's field values.
+    Usually `value` is returned unchanged, even if it is an instance of a subclass. The exceptions are protobuf's
+    well-known types, such as Struct. Each of these types has several interchangeable Python classes, which store their
+    fields in different ways. If `value` stores its fields differently from `cls`, the result is a shallow copy of the
+    class `cls`.
 
-    Raises TypeError unless the value is an instance of `cls`.
+    Raises TypeError unless `value` is an instance of `cls`.
     """
     if not isinstance(value, cls):
         expected, found = names_apart(cls, type(value))
@@ -268,7 +276,7 @@ def converted(value: Any, cls: type[betterproto.Message]) -> Any:
 
 
 def names_apart(first: type, second: type) -> tuple[str, str]:
-    """Return the names of two classes for an error, with their modules if the names are the same."""
+    """Return the names of two classes, for an error message. If the names are equal, qualify each with its module."""
     if first.__name__ != second.__name__:
         return first.__name__, second.__name__
     return f"{first.__module__}.{first.__qualname__}", f"{second.__module__}.{second.__qualname__}"

@@ -69,7 +69,10 @@ class Scalar:
         return _pack_varints(values, self)
 
     def unpack(self, buffer: bytes, pos: int, end: int) -> Iterable[Any]:
-        """Return the values in the body of a packed field. The caller converts bools and enums."""
+        """Decode the values of a packed repeated field from `buffer[pos:end]`.
+
+        Bools and enums are returned as plain integers, which the caller must convert.
+        """
         body = buffer[pos:end]
         if self.layout is not None:
             if len(body) % self.layout.size:
@@ -142,9 +145,10 @@ def _pack_by_table(values: Sequence[Any], scalar: Scalar) -> bytes:
 
 @functools.cache
 def _short_varints(zigzag: bool) -> Sequence[bytes]:
-    """Return a lookup table with the encoding of every integer whose varint has one or two bytes (0.7 MB).
+    """Return a list that has, at index `n`, the varint encoding of `n`.
 
-    The integer is the index. With `zigzag`, negative integers work too, as Python's negative indexes.
+    The list covers all integers whose varint has one or two bytes, and takes 0.7 MB. With `zigzag`, it has their zigzag
+    encodings. A negative `n` then works too, because Python counts such an index from the end of the list.
     """
     if zigzag:
         unsigned = _short_varints(False)

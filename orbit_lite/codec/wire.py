@@ -64,7 +64,10 @@ class Fault(Exception):
 
 
 class NotesNeeded(Fault):
-    """Tells `decode` to start again with a NotedBuffer, because the message has a group or lacks a required field."""
+    """Tells `decode` to start again with a `NotedBuffer`, in which the decoders of nested messages can share state.
+
+    They need shared state if the message has a proto2 group, or seems to lack a required field.
+    """
 
 
 class NotedBuffer(bytes):
@@ -85,7 +88,10 @@ class NotedBuffer(bytes):
 
 
 def notes_of(buffer: bytes) -> NotedBuffer:
-    """Return the buffer if it is a NotedBuffer. Otherwise raise NotesNeeded, which restarts decoding with one."""
+    """Return `buffer` if it is a `NotedBuffer`: bytes with attributes in which decoders can share state.
+
+    Otherwise raise NotesNeeded, which makes `decode` start again with such a buffer.
+    """
     if not isinstance(buffer, NotedBuffer):
         raise NotesNeeded("", 0)
     return buffer
@@ -288,7 +294,7 @@ def varint(value: int) -> bytes:
 
 
 def tag_of(number: int, wire_type: int) -> int:
-    """Return the tag that precedes a value. It tells the field and how to find the value's end."""
+    """Return the protobuf tag that precedes a field's value: the field number combined with the wire type."""
     return number << 3 | wire_type
 
 

@@ -42,7 +42,10 @@ def _pairing(kind: str) -> Pairing:
 
 
 def question_to_proto(question: Question) -> lite.StoreQuestion:
-    """Convert a query of any kind to a StoreQuestion, whose `kind` is the name of the query's class."""
+    """Convert a read request for the actors' store, such as `GetRows`, to the protobuf message StoreQuestion.
+
+    The message's field `kind` gets the name of the request's class.
+    """
     kind = type(question).__name__
     proto: lite.StoreQuestion = _pairing(kind).write(question)
     proto.kind = kind

@@ -161,10 +161,10 @@ def _open(data: bytes, kind: int) -> tuple[int, Message, int]:
 
 
 def _skip_short(data: bytes, position: int, *tags: int) -> int:
-    """Skip the fields with these tags, if they are there, and return the next position.
+    """Skip the length-delimited protobuf fields with these tags at `position`, and return the position after them.
 
-    A field of 128 bytes or more is not skipped. Callers use the skipped bytes as cache keys, so this limits the size of
-    those keys.
+    The fields must be in the order of `tags`, and any of them may be absent. A field of 128 bytes or more is not
+    skipped. Callers use the skipped bytes as cache keys, so this limits the size of those keys.
     """
     for tag in tags:
         if data[position] == tag and data[position + 1] < 128:

@@ -97,9 +97,9 @@ def _oneof_of(cls: type[betterproto.Message]) -> dict[str, str | None]:
 
 
 def is_present(message: betterproto.Message, name: str) -> bool:
-    """Return whether a message's field is set, without the side effects of reading it as an attribute.
+    """Return whether a message's field is set. The module's docstring says when each kind of field counts as set.
 
-    The module's docstring has the rules of presence.
+    This leaves the message unchanged, whereas reading an unset field as an attribute may store a default in it.
     """
     value = fields(message)[name]
     if _oneof_of(type(message))[name] is not None:
@@ -336,7 +336,10 @@ def inside(name: str, convert: Callable[[Any], _T], value: object) -> _T:
 
 
 def domain(name: str, make: Callable[..., _T], *values: object) -> _T:
-    """Call a domain constructor, and turn its ParseError into a ConversionError for the field `name`."""
+    """Return `make(*values)`, where `make` builds one of the library's own value types from a message's fields.
+
+    If `make` raises ParseError, raise ConversionError for the field `name` instead.
+    """
     try:
         return make(*values)
     except ParseError as error:

@@ -123,10 +123,12 @@ def unpack_change(read: Read) -> Change:
 
 
 def carry_change(packed: bytes, extent: Extent) -> Change:
-    """Wrap the binary form of an actor's change in a Change, without decoding all of it.
+    """Return a `Change` (an update of an actor's saved state) that keeps its binary form `packed`.
 
-    A transaction's coordinator can then copy the bytes into the log as they are. Only the actor, the epoch and the
-    versions are decoded now; the rest is decoded on demand. Raises ParseError, or an error listed in UNREADABLE.
+    A transaction's coordinator can then copy those bytes into the log without encoding them again. Only the actor, the
+    epoch and the versions of its state are decoded now. The rest is decoded on demand.
+
+    Raises ParseError, or an error listed in UNREADABLE.
     """
     change = _blank()
     change.epoch, change.read, change.version, size, _, _ = _CHANGE.unpack_from(packed)

@@ -17,7 +17,7 @@ from orbit_lite.model import AddressableReference, InvocationReason, InvocationR
 
 
 class Hosts(Protocol):
-    """Knows which nodes host an actor type."""
+    """The deprecated interface of an object that lists the nodes which host an actor type."""
 
     def hosts_of(self, addressable_type: str) -> Sequence[NodeId]: ...
 

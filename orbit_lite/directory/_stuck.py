@@ -22,7 +22,7 @@ class StuckReports:
         self._reports: dict[NodeId, tuple[float, frozenset[AddressableReference]]] = {}
 
     def note(self, node_id: NodeId, actors: Iterable[AddressableReference], now: float) -> None:
-        """Note that a node's loop is stuck in methods of these actors."""
+        """Record a node's report that methods of these actors block its event loop, replacing its earlier report."""
         self._reports = {other: report for other, report in self._reports.items() if self.actors(other, now)}
         self._reports[node_id] = now, frozenset(sorted(actors)[:MOST_HELD])
 

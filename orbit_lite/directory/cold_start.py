@@ -37,7 +37,10 @@ class ColdStart:
         self._began = asyncio.get_running_loop().time()
 
     async def wait(self) -> None:
-        """Wait until the other nodes are active, or until the time limit for them has passed."""
+        """Wait until all known members are active, and there are at least `expected_nodes` of them.
+
+        The wait also ends when its time limit has passed.
+        """
         loop = asyncio.get_running_loop()
         with contextlib.suppress(TimeoutError):
             while loop.time() < self._began + EXPECTED_PATIENCE and (patience := self._patience()):

@@ -45,9 +45,9 @@ class LocalLease:
         self._timer: asyncio.TimerHandle | None = None
 
     def permit(self) -> int | None:
-        """Return None if this node has no valid lease, and otherwise a counter.
+        """Return a counter that grows whenever this node may have lost the right to run one of its actors.
 
-        The counter grows whenever this node may have lost the right to run one of its actors.
+        Return None if this node has no valid lease, and so may run no actors at all.
         """
         end = self._ends
         return self.number if end is not None and (self._now() < end or self.assured()) else None
@@ -81,14 +81,17 @@ class LocalLease:
             self.lose()
 
     def end(self) -> None:
-        """Give up the lease. The node runs no actors any more."""
+        """Give up the lease without calling the `lost` callback. From now on, the node may not run actors."""
         if self._timer is not None:
             self._timer.cancel()
         self._ends = self._timer = None
         self.is_lost = False
 
     def lose(self) -> None:
-        """End the lease while actors may still run, and call the `lost` callback. Do nothing without a lease."""
+        """End the lease, and call the `lost` callback, which must stop any actors that still run.
+
+        Do nothing if the node has no lease.
+        """
         if (end := self._ends) is None:
             return
         self.end()

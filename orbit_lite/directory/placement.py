@@ -40,7 +40,10 @@ class Placement:
         self._buckets: dict[str, tuple[tuple[NodeId, ...], list[list[NodeId]]]] = {}
 
     def place(self, reference: AddressableReference, hosts: Sequence[NodeId]) -> NodeId | None:
-        """Return the actor's node, or None without hosts. The order of the hosts does not matter."""
+        """Choose the actor's node among `hosts`, whose order does not matter. Return None if `hosts` is empty.
+
+        An actor that is pinned to a node always gets that node, whatever `hosts` contains.
+        """
         if self._explicit:
             pinned = self._explicit.get(str(reference)) or self._explicit.get(reference.addressable_type)
             if pinned is not None:

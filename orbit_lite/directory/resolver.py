@@ -14,12 +14,14 @@ __all__ = ["members_of"]
 
 
 def members_of(directory: Directory, *, hosting: str | None = None, port: int | None = None) -> Resolver:
-    """Return a target for `BalancedChannel` that follows the cluster's active members, with their zones.
+    """Return a resolver with which a `BalancedChannel` spreads its calls over the cluster's active members.
+
+    The resolver yields each member's address and availability zone, and yields them again when the members change.
 
     Args:
-        hosting: only the members that host this actor type.
+        hosting: if set, include only the members that host this actor type.
         port: the port of a service of your own that runs beside each node. That service is called with TLS if the
-            channel has credentials. None calls the nodes themselves.
+            channel has credentials. With None, the channel calls the nodes themselves.
     """
 
     def address_of(node: NodeInfo) -> Address | None:

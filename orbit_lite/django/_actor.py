@@ -41,7 +41,10 @@ def start_of(alias: str, path: str, result_id: str, call: Call) -> runs.Start:
 
 
 def actor_class(task: Task, backend: Any, options: Options, feeder: Feeder) -> type:
-    """Create the actor class that runs a task for a backend. The class has one workflow for each queue."""
+    """Create the actor class that runs a Django task for one task backend.
+
+    The class has one workflow for each of the backend's queues.
+    """
     members = {
         "__module__": task.func.__module__,
         "task": task,
@@ -92,7 +95,10 @@ class TaskActor:
 
     @read_only
     async def report(self) -> Any:
-        """Return the run's `Report`; None if there is no such run."""
+        """Return a `Report` with the status, attempts and errors of this actor's task.
+
+        Return None if the actor has no workflow run for the task.
+        """
         run = await runs.report(self.context)
         if run is None:
             return None
@@ -116,7 +122,7 @@ class TaskActor:
 
 
 def _report_after(call: Call, failures: Sequence[runs.Failure]) -> Report:
-    """Return the report of a run that has had these failed attempts, and waits for its next attempt."""
+    """Return the status report of a task that is waiting for its next attempt, after these failed attempts."""
     return Report(
         call=call,
         status="READY",

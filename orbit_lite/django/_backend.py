@@ -146,7 +146,10 @@ class Backend(BaseTaskBackend):  # type: ignore[misc]  # Django ships no types
 
 
 class OutboxBackend(Backend):
-    """Saves each task in the project's database, in the caller's transaction. Nodes take it from there."""
+    """A Django task backend that saves each enqueued task in an outbox table of the project's database.
+
+    The row is written in the caller's database transaction. Nodes poll the table, and run the tasks that they find.
+    """
 
     _has_orbit_outbox = True
 
@@ -187,12 +190,13 @@ class OutboxBackend(Backend):
         return Table().find(result_id, self.alias)
 
     def _has_local_node(self, task: Task, row: Row) -> bool:
-        """Return whether a node in this process may already have started a task whose row is still in the outbox.
+        """Return whether a node in this process may already have started the task of this outbox row.
 
-        If so, the caller asks that node for the task's result.
+        A row is deleted only some time after its task has started. So if the result is True, the caller asks the node
+        for the task's result instead of trusting the row.
 
-        In a test, the in-memory node of the pytest fixture `orbit_node` counts even if it is not running yet. Asking it
-        for the result starts it.
+        In a test, the in-memory node of the pytest fixture `orbit_node` counts even if it is not running yet. That node
+        starts when it is asked for the result.
         """
         return not row.problem and local_nodes.find(self._type_of(task)) is not None
 

@@ -60,7 +60,10 @@ _LOG_INTERVAL: Final = 60.0
 
 
 def feed(node: FedNode) -> Stop:
-    """Start turning the rows of the outbox into runs on this node. Return the function that stops it."""
+    """Start polling the outbox table for enqueued tasks, and starting those tasks through this node.
+
+    Return a function that stops the polling.
+    """
     return _Watchdog(node).stop
 
 
@@ -194,7 +197,7 @@ class _OutboxFeeder:
         return answer.result() if self._is_running and answer.done() else None
 
     async def _start(self, row: Row) -> Exception | None:
-        """Start the run for a row of the outbox. Return the exception if that fails, else None."""
+        """Start a workflow run for the task in an outbox row. Return the exception if that fails, else None."""
         actor_type = name_in_cluster(row.backend, row.task_path)
         try:
             if not self._node.has_host(actor_type):

@@ -16,9 +16,9 @@ __all__ = ["setup_jobs"]
 
 
 def declared_groups() -> dict[str, Jobs]:
-    """Import each application's `tasks` module, and return its non-empty `Jobs` groups by "module:name".
+    """Import each Django application's `tasks` module, and return the `Jobs` objects in it that have any jobs.
 
-    `--actors` takes the same names.
+    The keys have the form "module:variable", which the command-line option `--actors` also accepts.
     """
     autodiscover_modules("tasks")
     groups = {}

@@ -28,7 +28,10 @@ def our_backends() -> dict[str, bool]:
 
 
 def uses_outbox() -> bool:
-    """Return whether `TASKS` names an `OutboxBackend`. Only then does the application have a model and migrations."""
+    """Return whether Django's setting `TASKS` names an `OutboxBackend`.
+
+    Only then does the application `orbit_lite.django` define the outbox table's model and migrations.
+    """
     return any(our_backends().values())
 
 

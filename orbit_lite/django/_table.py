@@ -27,7 +27,10 @@ _in_memory_lock = threading.RLock()
 
 
 class Row(NamedTuple):
-    """A row of the outbox: a task that waits for its run to start. The model `PendingTask` describes the fields."""
+    """A row of the outbox table: an enqueued task that waits for a node to start it.
+
+    The Django model `PendingTask` describes the fields.
+    """
 
     id: int
     result_id: str

@@ -8,7 +8,10 @@ __all__ = ["PendingTask"]
 
 
 class PendingTask(models.Model):  # type: ignore[misc]  # Django ships no types
-    """A task that has been enqueued. A node deletes the row once it has saved the task's run."""
+    """A row of the outbox table: an enqueued task that waits for a node to start it.
+
+    A node deletes the row once it has durably saved the workflow run that executes the task.
+    """
 
     id = models.BigAutoField(primary_key=True)
     result_id = models.CharField(max_length=64, unique=True)

@@ -77,7 +77,10 @@ class Login:
         self.metadata, self.leaderless = Metadata([_NEEDS_LEADER, *token]), Metadata(token)
 
     def reject(self, metadata: Metadata) -> bool:
-        """Note that etcd refused a call with this `metadata`. Return whether a new token may help."""
+        """Note that etcd has refused the auth token in `metadata`. If that is the current token, mark it for renewal.
+
+        Return whether logging in again may help, which is so whenever a user name is configured.
+        """
         if self._config.user and metadata is self.metadata:
             self.renew_at = -inf
         return bool(self._config.user)

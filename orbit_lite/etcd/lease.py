@@ -95,7 +95,7 @@ class Lease:
 
 
 async def grant(failover: Failover, ttl: float, timeout: Duration | None) -> Lease:
-    """Return a new lease."""
+    """Ask etcd for a new lease that lasts `ttl` seconds, rounded up, and return it."""
     if not 0 < ttl < math.inf:
         raise ValueError(f"ttl={ttl!r}: must be a positive number of seconds")
     return Lease(failover, *await _timed(failover, GRANT, pb.LeaseGrantRequest(math.ceil(ttl)), timeout))

@@ -55,10 +55,10 @@ class _Attribute(Generic[T]):  # noqa: PLW1641  # == makes a condition, so there
 class Key:
     """Makes conditions for `Etcd.txn`: compare an attribute by `==`, `!=`, `<` or `>`, as in `Key("a").version == 0`.
 
-    All numbers of a missing key are 0, and every condition on its value is false.
+    If the key does not exist, its version, revisions and lease count as 0, and every condition on its value is false.
 
     Attributes:
-        prefix: the condition must hold for every key that begins with `key`.
+        prefix: if True, the condition must hold for every key that begins with `key`.
     """
 
     key: str | bytes
@@ -107,7 +107,10 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Reads in a transaction. Its result is a `KeyValue` or None; with `prefix`, a `Snapshot`."""
+    """An operation of an etcd transaction that reads `key`, or with `prefix` all keys that begin with it.
+
+    Its result is a `KeyValue`, or None for a missing key. With `prefix`, the result is a `Snapshot`.
+    """
 
     key: str | bytes
     _: KW_ONLY
@@ -116,7 +119,10 @@ class Get:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Deletes in a transaction. Its result is the number of deleted keys."""
+    """An operation of an etcd transaction that deletes `key`, or with `prefix` all keys that begin with it.
+
+    Its result is the number of deleted keys.
+    """
 
     key: str | bytes
     _: KW_ONLY
@@ -147,7 +153,7 @@ class TxnResult:
 def request_of(
     conditions: Sequence[Condition], then: Sequence[Operation], otherwise: Sequence[Operation]
 ) -> pb.TxnRequest:
-    """Return the request of a transaction."""
+    """Build etcd's protobuf request for a transaction with these conditions and operations."""
     return pb.TxnRequest([*map(_compare, conditions)], [*map(_operation, then)], [*map(_operation, otherwise)])
 
 

@@ -133,9 +133,9 @@ class Watch:
                 await stream.call.send_message(pb.WatchRequest(progress_request=pb.EmptyRequest()))
 
     async def _probe(self, channel: PooledChannel, timeout: float) -> bool:
-        """Ask an etcd member for its version. Return whether that version has the fixes of `has_watch_fixes`.
+        """Ask an etcd member for its version, and return whether it is free of the bugs by which watches lose events.
 
-        Earlier versions can lose a watch's events. Raises OrbitError if the member does not answer.
+        `has_watch_fixes` lists those bugs. Raises OrbitError if the member does not answer.
         """
         try:
             return has_watch_fixes((await self._failover.status(channel, timeout)).version)

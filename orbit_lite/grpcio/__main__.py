@@ -57,7 +57,11 @@ def _write_wheel(arguments: list[str]) -> None:
 
 
 def _run(program: list[str]) -> None:
-    """Replace this process by a Python that runs `program` with the same options, and finds our `grpc` first."""
+    """Replace this process with a new Python interpreter that runs `program`.
+
+    The new interpreter gets the same command-line options as this one. Its PYTHONPATH is set so that `import grpc`
+    gives this package.
+    """
     if sys.flags.ignore_environment:
         sys.exit("orbit_lite.grpcio needs PYTHONPATH, which -E and -I turn off: call install() in the program")
     folders = os.path.join(os.path.dirname(__file__), "_path"), os.environ.get("PYTHONPATH")

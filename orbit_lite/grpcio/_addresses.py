@@ -59,7 +59,10 @@ def is_allowed(host: str | None, local: LocalConnectionType | None) -> bool:
 
 
 def bind(address: str, *, reuse_port: bool) -> list[socket.socket]:
-    """Return listening sockets for all addresses of a name, with one port. Raises OSError and ValueError."""
+    """Bind a server's `address`, which is `HOST:PORT` or a Unix socket, and return the sockets.
+
+    There is one socket for each IP address of the host, and all have the same port. Raises OSError and ValueError.
+    """
     if (path := _path_of(address)) is not None:
         if Path(path).is_socket():
             os.unlink(path)

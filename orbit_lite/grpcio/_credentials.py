@@ -24,8 +24,9 @@ class _Transport:
     """Base class of channel and server credentials.
 
     Attributes:
-        tls: returns the value for the `ssl` argument of `orbit_lite.rpc`. None without TLS.
-        local: the only kind of local peer that is allowed. None allows any peer.
+        tls: a function that returns the value for the `ssl` argument of `orbit_lite.rpc`. None without TLS.
+        local: for gRPC's local credentials, the allowed kind of connection: a Unix socket, or TCP on this machine. None
+            allows any peer.
         plugins: the call credentials that apply to every call.
     """
 
@@ -35,13 +36,13 @@ class _Transport:
 
 
 class ChannelCredentials(_Transport):
-    """How a channel is secured."""
+    """The credentials with which a client's channel secures its connections, such as its TLS certificates."""
 
     is_secure = property(lambda self: self.tls is not None or self.local is not None)
 
 
 class ServerCredentials(_Transport):
-    """How a port is secured."""
+    """The credentials with which a server secures the connections to one of its ports, such as its TLS certificates."""
 
 
 class ServerCertificateConfiguration:

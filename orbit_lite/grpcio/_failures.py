@@ -73,7 +73,10 @@ class _RPCState:
 
 
 class _InactiveRpcError(api.RpcError, api.Call, api.Future):
-    """The error of a blocking call. It must not be iterable, or Google Cloud's clients would take it for a stream."""
+    """The exception that a blocking call raises when it fails.
+
+    This class must not be iterable, or Google Cloud's clients would mistake the exception for a stream of replies.
+    """
 
     def __init__(self, state: object) -> None:
         super().__init__(state)

@@ -56,7 +56,10 @@ class _UnaryOutcome(_Over):
 
 
 class _FailureOutcome(_Over, api.RpcError):
-    """A failed call that stands for an exception, raised by an interceptor or while the call was made."""
+    """Wraps an exception in an object that behaves like a failed call.
+
+    The exception was raised by an interceptor, or while the call was being made.
+    """
 
     def __init__(self, error: Exception) -> None:
         super().__init__()

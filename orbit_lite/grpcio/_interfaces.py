@@ -129,7 +129,7 @@ class Call(RpcContext):
 
 
 class ServicerContext(RpcContext):
-    """A call as its handler sees it."""
+    """The interface of the `context` argument, through which a server's handler inspects and controls its call."""
 
     @abstractmethod
     def invocation_metadata(self) -> Any:
@@ -253,7 +253,7 @@ class AuthMetadataPluginCallback(_Abstract):
 
 
 class Channel(_Abstract):
-    """Makes calls to a target."""
+    """The interface of a synchronous gRPC channel, through which a client calls a server."""
 
     @abstractmethod
     def subscribe(self, callback: Callable[[Any], object], try_to_connect: bool | None = False) -> None:

@@ -173,13 +173,17 @@ class Link(EndpointGroup):
         return plan, target.limited(rules.max_request_bytes, rules.max_reply_bytes), target.method(path, bytes, bytes)
 
     def connect(self) -> None:
-        """Leave the state IDLE, and dial until an endpoint is ready."""
+        """If the channel is IDLE, start connecting in the background, and keep trying until an endpoint is ready."""
         if self.state is IDLE:
             self.leave_idle()
             self.keep_dialling()
 
     def leave_idle(self) -> None:
-        """Begin to connect. The caller must wait until an endpoint is ready, or else call `keep_dialling`."""
+        """Take the channel out of the connectivity state IDLE, because a connection is now wanted.
+
+        The caller must then either wait until an endpoint is ready, or call `keep_dialling` to connect in the
+        background.
+        """
         self._is_connecting = True
         self.wake()
 

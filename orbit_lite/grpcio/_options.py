@@ -102,7 +102,10 @@ class Options:
         )
 
     def check_rest(self) -> None:
-        """Warn about each option that was not read. Raises NotImplementedError if it may concern security."""
+        """Log a warning for each gRPC option that this package has not read, and that therefore has no effect.
+
+        If the name of such an option suggests that it concerns security, raise NotImplementedError instead.
+        """
         for name in self._left:
             if _SECURITY.search(name):
                 missing(f"option {name}, and does not ignore what concerns security")()

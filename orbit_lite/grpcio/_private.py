@@ -64,7 +64,10 @@ class _HandlerState:
 
 
 class _CallEvent:
-    """Stands in for grpcio's private event of a new call. It gives the request's method, host and metadata."""
+    """Stands in for the private object by which grpcio announces an incoming call to a server.
+
+    It has the call's method, host and metadata.
+    """
 
     def __init__(self, context: ThreadContext) -> None:
         self.context = context
@@ -326,8 +329,8 @@ def make_modules() -> dict[str, ModuleType]:
 
 
 def observe_servers() -> None:
-    """Make synchronous servers run handlers through `grpc._server`, so that patches of that module see each call.
+    """Make synchronous servers run handlers through the functions of the private module `grpc._server`.
 
-    The module `grpc._server` must have been imported.
+    A library that monkey-patches those functions then sees each call. That module must already have been imported.
     """
     _server._Server._thread_context = _ObservedContext

@@ -214,7 +214,10 @@ class Rpc:
         return not (self.ends and self._requests)
 
     def _send_here(self, data: bytes) -> bool:
-        """Try to send a request directly, not through the sending task. Return whether it was sent."""
+        """Try to send a request message at once, instead of queueing it for the call's background task.
+
+        Return whether it was sent.
+        """
         return self._send_now(data, uses_turn=True)
 
     async def read(self) -> Any:
@@ -230,10 +233,10 @@ class Rpc:
         return self._deserialize(data)
 
     def want_status(self) -> None:
-        """Note that the program is waiting for the status of a call with a stream of replies.
+        """Note that the program is waiting for the final status of a call that has a stream of replies.
 
-        Such a call normally ends only when the program has read all replies. From now on, it can end with unread
-        replies.
+        Such a call normally ends only when the program has read all replies. After this method, the call can end while
+        replies are still unread.
         """
         if not self.ends and self.method.server_streaming:
             self._wants_status = True
@@ -281,9 +284,9 @@ class Rpc:
     # ---------------------------------------------------------------- the loop's side
 
     def change(self, is_met: Callable[[], object] = bool) -> Wakeup:
-        """Return an awaitable that completes when the call ends, or when a change makes `is_met()` true.
+        """Return an awaitable that completes when the call ends, or when `is_met()` becomes true.
 
-        The default condition is never true, so it waits only for the end of the call.
+        The condition is checked whenever the call's state changes. The default condition is never true.
         """
         waiter = Wakeup(self.link.loop)
         self._waiters[waiter] = is_met
@@ -303,7 +306,7 @@ class Rpc:
     until = _until
 
     def _notify(self) -> None:
-        """Wake the waiters that can continue."""
+        """Wake each task or thread that waits on this call, if its condition is now true or the call has ended."""
         for waiter, is_met in self._waiters.copy().items():
             if (self.ends or is_met()) and self._waiters.pop(waiter, None):
                 waiter.fire_soon()
@@ -550,7 +553,8 @@ class BaseCall:
 class _Blocked:
     """A lock on which a thread blocks until the event loop wakes it.
 
-    It has the same methods as `Wakeup`, for which tasks wait. So the loop can wake both kinds of waiter in one way.
+    Tasks wait for a `Wakeup` instead. Both classes have the same methods for waking the waiter, so the event loop need
+    not distinguish threads from tasks.
     """
 
     def __init__(self) -> None:

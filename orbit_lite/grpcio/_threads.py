@@ -100,7 +100,7 @@ def fulfil(future: Future[T], work: Callable[[], T]) -> None:
 
 
 def call_back(callback: Callable[..., object], *args: object) -> None:
-    """Run a callback of the program, and log its error."""
+    """Run a user's callback. If it raises an exception, log the exception instead of raising it."""
     try:
         callback(*args)
     except Exception:

@@ -80,9 +80,10 @@ def names_in(certificate: Any) -> tuple[list[str], list[str]]:
 
 
 class ServerTls(FixedCredentials):
-    """A server's TLS credentials, which call `fetch` for a new configuration before each handshake.
+    """A server's TLS credentials, whose certificates can be replaced while the server runs.
 
-    Raises ValueError if the first configuration is invalid.
+    Before each handshake, this calls `fetch` to ask for a new certificate configuration. The constructor raises
+    ValueError if the initial `configuration` is invalid.
     """
 
     def __init__(self, configuration: Any, fetch: Callable[[], Any], *, is_mutual: bool) -> None:

@@ -66,7 +66,10 @@ def reader(self: Connection) -> FrameReader:
 
 
 def receive(self: Connection, data: bytes | memoryview, now: float) -> list[Event]:
-    """Return the events in received bytes, with a separate event for each header block and each piece of DATA."""
+    """Parse received bytes, and return the resulting events in the form that earlier releases used.
+
+    In that form, each header block and each piece of DATA has its own event.
+    """
     before = dict(self.streams)
     return [single for event in reader(self).receive(data, now) for single in _singly(self, event, before)]
 

@@ -110,7 +110,10 @@ class Budgets:
         self.useful = 0
 
     def _refill(self) -> None:
-        """Refill the peer's budgets in proportion to the streams finished and frames sent since the last refill."""
+        """Allow the peer more resets and control frames, in return for the useful work done since the last refill.
+
+        The allowance grows with the number of streams that have finished, and of frames that this side has sent.
+        """
         finished, self.finished = self.finished, 0
         frames, self.frames_sent = self.frames_sent, 0
         if finished:
@@ -151,7 +154,10 @@ class Budgets:
             raise _calm("too many SETTINGS frames", b"too_many_settings")
 
     def ping(self, now: float, *, has_streams: bool) -> None:
-        """Charge the peer for a PING, if the PING came too soon after the last (gRFC A9)."""
+        """Count a PING against the peer if it comes too soon after the peer's previous PING.
+
+        Raises ConnectionFault after too many such PINGs, as gRPC's keepalive specification (gRFC A9) prescribes.
+        """
         config = self._config
         if config.ping_interval is None:
             return

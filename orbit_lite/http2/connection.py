@@ -175,7 +175,7 @@ class Connection:
 
     @property
     def has_output(self) -> bool:
-        """Whether there is output to take."""
+        """Whether any bytes are waiting to be sent. `take_output` returns them."""
         return bool(self.out)
 
     @property
@@ -194,7 +194,10 @@ class Connection:
     # ---------------------------------------------------------------- streams
 
     def find(self, stream_id: int) -> Stream | None:
-        """Return the open stream with this id, or None. This creates the Stream object if the stream has none yet."""
+        """Return the open stream with this id, or None if there is none.
+
+        A stream that was opened by a fast path has only an id at first. Its `Stream` object is created here.
+        """
         stream = self.streams.get(stream_id, CLOSED)
         if stream is None:
             stream = self.streams[stream_id] = Stream(stream_id, self.peer.initial_window_size, self.stream_window)
@@ -417,7 +420,10 @@ class Connection:
             self.remember(stream.id)
 
     def remember(self, stream_id: int, *, by_peer: bool = False) -> None:
-        """Remember a stream that was reset, since its frames may still arrive."""
+        """Record the id of a stream that was reset, so that late frames on that stream are not a connection error.
+
+        The peer may have sent such frames before it learned of the reset.
+        """
         ids = self.reset_ids = self.reset_ids or {}
         ids[stream_id] = by_peer
         if len(ids) > _REMEMBERED:
@@ -440,7 +446,10 @@ class Connection:
         return self._lend()
 
     def consumed(self, stream: Stream, size: int) -> None:
-        """Return `size` bytes that the application has read to the windows of the stream and the connection."""
+        """Let the peer send `size` more bytes, because the application has read that many from this stream.
+
+        The bytes are added to the flow-control windows of both the stream and the connection.
+        """
         self.credit(stream, size)
         self.took(size)
 
@@ -479,7 +488,10 @@ class Connection:
         return (self.config.request_budget or 0) if self._is_sparing else self.held * self.stream_window
 
     def took(self, size: int) -> None:
-        """Return `size` bytes to the connection's window only. `reopen` returns them to the stream's window."""
+        """Let the peer send `size` more bytes on the connection, by adding them to its flow-control window.
+
+        The stream's own window is not affected. Call `reopen` for that.
+        """
         self.unreturned += size
         if self.unreturned * 2 >= self.connection_window:
             self.give_back()
@@ -575,7 +587,7 @@ class Connection:
             stream.unreturned = 0
 
     def give_back(self) -> None:
-        """Send a WINDOW_UPDATE for the connection, for all bytes that were read since the last such update."""
+        """Send a WINDOW_UPDATE that returns the bytes read since the last update to the connection's receive window."""
         self.out += wire.window_update_frame(0, self.unreturned)
         self.receive_window += self.unreturned
         self.unreturned = 0

@@ -256,7 +256,11 @@ class HeaderDecoder:
         self.recall: Callable[[bytes], HeaderBlock | None] = here.known.get
 
     def decode(self, data: bytes) -> HeaderBlock:
-        """Return the decoded block. Raises ConnectionFault if it is invalid: our table then differs from the peer's."""
+        """Decode an HPACK header block.
+
+        Raises ConnectionFault if the block is invalid. The whole connection must end then, because our copy of the
+        dynamic table no longer matches the peer's.
+        """
         here = self._here
         if (block := here.known.get(data)) is not None:
             return block

@@ -110,7 +110,10 @@ class Reader:
 
 
 def _check_size_updates(block: bytes) -> bool:
-    """Return whether the block begins with size updates. Raises HpackFault for more than two (§4.2)."""
+    """Return whether a header block begins with an update of the size of HPACK's dynamic table.
+
+    Raises HpackFault if there are more than two such updates (RFC 7541 §4.2).
+    """
     at = updates = 0
     while at < len(block) and block[at] & 0xE0 == 0x20:
         updates += 1
@@ -177,10 +180,10 @@ class Writer:
             encoder.header_table.add(name.encode("latin-1"), value.encode("latin-1"))
 
     def encode(self, fields: Fields) -> bytes:
-        """Return the block for fields of latin-1 text.
+        """Encode header fields, which must be latin-1 text, as an HPACK block.
 
-        Text is not compressed, since Huffman coding would take longer than sending it. Metadata is marked as never
-        indexed (§7.1.3), also for proxies.
+        Huffman coding is not used, since it would take longer than sending the extra bytes. Fields with gRPC metadata
+        are marked "never indexed" (RFC 7541 §7.1.3), so that proxies also keep them out of their dynamic tables.
         """
         table = self.table
         new: list[Field] = []

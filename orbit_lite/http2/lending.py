@@ -38,7 +38,7 @@ class Reserve:
 
 
 def first_window(config: Http2Config) -> int:
-    """Return the bytes that a peer may send on each stream before any are read."""
+    """Return each stream's initial receive window: the bytes that the peer may send before any are read."""
     if config.request_budget is None:
         return config.stream_window
     share = config.request_budget // config.max_concurrent_streams
@@ -48,15 +48,15 @@ def first_window(config: Http2Config) -> int:
 class Lending:
     """Tracks the extra flow-control window that the streams of one connection have, beyond their initial windows.
 
-    A stream gets extra window in two ways: as a *loan* for the rest of one large message, or as a *stretch* that speeds
-    up a stream that is being read. Both are taken from the connection's budget.
+    A stream gets extra window in two ways. A *loan* lets it receive the rest of one large message. A *stretch* raises
+    its throughput while the application is reading from it. Both count against `budget`.
 
     Several methods take the argument `windows`. It is the sum of the initial windows of all open streams, which also
     counts against the budget.
 
     Args:
         budget: the limit, in bytes, for all windows of the connection together. None means no limit.
-        reserve: a further limit on stretches, which several connections share.
+        reserve: a further limit, on the sum of the stretches of several connections.
     """
 
     __slots__ = ("_budget", "_messages", "_reserve", "_stretched", "_waiting", "lent")
@@ -70,9 +70,10 @@ class Lending:
         self._waiting: dict[int, int] = {}
 
     def ask(self, stream_id: int, size: int, windows: int) -> bool:
-        """Ask to borrow `size` bytes of window for the rest of a message. Return whether the loan is granted now.
+        """Request `size` bytes of extra flow-control window for a stream, to receive the rest of a message.
 
-        Otherwise the stream joins the queue, and `next` grants the loan when its turn comes.
+        Return whether the window is granted now. If not, the stream waits in a queue, and a later call of `next`
+        grants the window.
         """
         self._waiting.setdefault(stream_id, size)
         return len(self._waiting) == 1 and self.next(windows) is not None
@@ -95,11 +96,11 @@ class Lending:
         return None
 
     def has_loan(self, stream_id: int) -> bool:
-        """Return whether the stream's current message has borrowed window."""
+        """Return whether the stream has got extra flow-control window for the message that it is receiving."""
         return stream_id in self._messages
 
     def is_waiting(self, stream_id: int) -> bool:
-        """Return whether the stream is in the queue to borrow window."""
+        """Return whether the stream is waiting for extra flow-control window, to receive the rest of a message."""
         return stream_id in self._waiting
 
     def repay(self, stream_id: int) -> int:
@@ -113,10 +114,10 @@ class Lending:
         return size
 
     def stretch(self, stream_id: int, size: int, windows: int, returnable: int = 0) -> int:
-        """Grow or shrink the extra flow-control window that a stream gets for speed. Return the change in bytes.
+        """Grow or shrink the extra flow-control window that raises a stream's throughput. Return the change in bytes.
 
-        The stream gets at most a fixed fraction of what is left of the connection's budget. The same holds for the
-        reserve that several connections share.
+        Two budgets limit such windows: one for this connection, and a `Reserve` that several connections share. The
+        stream gets at most a fixed fraction of what is left in each.
 
         Args:
             size: the desired size of the extra window, in bytes.

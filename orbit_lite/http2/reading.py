@@ -348,9 +348,12 @@ class FrameReader:
         )
 
     def _read_long_data(self, data: bytes | memoryview, begin: int, length: int, flags: int, stream_id: int) -> int:
-        """Read a long DATA frame and the stream's DATA frames directly after it, as one piece. Return where they end.
+        """Read a long DATA frame, and any DATA frames of the same stream that directly follow it.
 
-        The first frame must have passed `_is_plain`. The last frame may be incomplete.
+        Their contents are joined and delivered as one piece. Return the position in `data` after these frames.
+
+        The caller must have checked with `_is_plain` that the first frame is valid and has no padding. The last frame
+        may be incomplete.
 
         Args:
             begin: where the first frame's content begins.
@@ -465,7 +468,10 @@ class FrameReader:
                 self._requests.pop(stream.id, None)  # later DATA must come after this event
 
     def _check_not_open(self, stream_id: int, what: str) -> None:
-        """Raise ConnectionFault for a frame on a stream that is not open, unless it was reset shortly before."""
+        """Check a frame that has arrived for a stream that is not open.
+
+        Such a frame is tolerated if the stream was reset recently. Otherwise this raises ConnectionFault.
+        """
         h2 = self.connection
         if h2.is_idle(stream_id):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"{what} on idle stream {stream_id}")
@@ -475,7 +481,11 @@ class FrameReader:
             raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"{what} on closed stream {stream_id}")
 
     def _answer_late_frame(self, stream_id: int) -> None:
-        """Send RST_STREAM, only once, if the peer sends on a stream that it has reset itself (RFC 7540 §5.1)."""
+        """Handle a frame that arrives on a stream after the stream was reset.
+
+        If the peer itself has reset the stream, answer the first such frame with RST_STREAM (RFC 7540 §5.1). Otherwise
+        do nothing.
+        """
         h2 = self.connection
         if h2.reset_ids[stream_id]:
             h2.out += wire.reset_frame(stream_id, ErrorCode.STREAM_CLOSED)

@@ -71,8 +71,7 @@ class Requests:
 
     Attributes:
         recall: the decoder's function that looks up a header block in that cache. The decoder switches to a new
-            function whenever the HPACK table changes. So this reader is valid only while the decoder still uses this
-            one.
+            function whenever the HPACK table changes. Once the decoder has switched, this reader must not be used.
         head: the decoded header block.
         first: the expected bytes of each request's HEADERS frame.
     """
@@ -114,11 +113,13 @@ class Requests:
 
 @dataclass(slots=True, eq=False, repr=False)
 class Responses:
-    """A fast reader for consecutive small responses that have the same cached header block and trailers.
+    """A fast reader for consecutive small responses that all have the same header block and trailers.
+
+    Both blocks must be in the HPACK decoder's cache of decoded blocks.
 
     Attributes:
-        recall: the decoder's function that looks up a header block in the cache. The decoder replaces it when the HPACK
-            table changes, and this reader is no longer valid then.
+        recall: the decoder's function that looks up a header block in that cache. The decoder switches to a new
+            function whenever the HPACK table changes. Once the decoder has switched, this reader must not be used.
         head: the decoded header block.
         first: the expected bytes of each response's first HEADERS frame.
         tail: the decoded trailers.
@@ -170,9 +171,10 @@ Pattern: TypeAlias = Requests | Responses
 
 
 def may_be_whole(data: bytes | memoryview, end: int) -> bool:
-    """Return whether the frame that begins at position `end` is short enough for the fast path.
+    """Return whether the frame after a header block is short enough for the fast readers of small calls.
 
-    `end` is where the preceding header block ends. The result is False if the frame's header has not arrived yet.
+    `end` is the position in `data` at which the header block ends and that frame begins. The result is False if the
+    frame's 9-byte header has not arrived yet.
     """
     return end + 9 <= len(data) and HEAD.unpack_from(data, end)[0] >> 8 <= _WHOLE
 

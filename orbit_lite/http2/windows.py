@@ -88,7 +88,10 @@ class BandwidthProbe:
         return True
 
     def answered(self, now: float = 0.0) -> int | None:
-        """Handle the answer to the PING. Return the new size of the windows, or None if it does not change."""
+        """End a bandwidth measurement, because the peer has acknowledged the PING that started it.
+
+        Return the new size for the streams' receive windows, or None if their size does not change.
+        """
         filled, self._bytes, self._is_under_way = self._bytes, 0, False
         if filled * 3 < self.window * 2:
             self._rests_until = now if self._rests_until is None else now + _REST

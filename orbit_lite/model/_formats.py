@@ -52,10 +52,10 @@ def allowed_version(name: str, newest: int, release: str | None) -> int:
 
 
 def past_release(what: str, release: str | None) -> ConfigurationError:
-    """Return the error for a setting `compatible_with` that names a release which cannot read the stored data.
+    """Return the error to raise if the release named in the setting `compatible_with` cannot read the stored data.
 
     Args:
-        what: describes the data, which already has a newer format.
+        what: describes the data, whose format is already too new for that release.
         release: the value of the setting.
     """
     return ConfigurationError(

@@ -81,7 +81,14 @@ def schedule_problem(calls: int, size: int) -> str:
 
 
 def rows_problem(rows: int, size: int) -> str:
-    """Return a message if changing so many rows, with `size` bytes in all, exceeds a limit; else ""."""
+    """Check the limits on how many rows of actors' collections may change at once.
+
+    Return a message if a limit is exceeded, and otherwise an empty string.
+
+    Args:
+        rows: the number of changed rows (key-value pairs).
+        size: the total bytes of those rows.
+    """
     if rows > MOST_ROWS:
         return _past(rows, MOST_ROWS, "rows changed at once")
     return _past(size, LARGEST_ROWS, "bytes of rows changed at once") if size > LARGEST_ROWS else ""

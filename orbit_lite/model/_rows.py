@@ -31,10 +31,10 @@ class Space:
     """The store's summary of one *space*: the rows (key-value pairs) that make up one collection of an actor.
 
     Attributes:
-        count: the number of rows. It is None once `floor` is set, because the rows below the floor are dropped without
-            being counted.
+        count: the number of rows. It is None once `floor` is set, because the store then drops rows without counting
+            them.
         floor: a lower bound for keys. All rows with smaller keys count as deleted. Empty means no bound.
-        header: a few bytes for the collection's own use, such as the end of a list.
+        header: a few bytes in which the collection keeps its own bookkeeping, such as where a list ends.
     """
 
     count: int | None = 0
@@ -63,7 +63,7 @@ class SpaceChange:
 
 
 def size_of(rows: Mapping[bytes, bytes | None]) -> int:
-    """Return the bytes of the keys and values of changed rows."""
+    """Return the total size, in bytes, of the keys and values in `rows`. A deleted row (None) counts only its key."""
     size = 0
     for key, value in rows.items():  # for speed: most changes have a row or two
         size += len(key) + len(value or b"")
@@ -79,8 +79,8 @@ class IndexKey(NamedTuple):
             entry in this index.
         is_unique: whether only one actor may have this key. A commit that gives the actor the key is refused if another
             saved actor has it. It is also refused while any saved actor has not been indexed yet, because that actor
-            might have the same key. Neither check applies to a change that only adds the missing index keys of a saved
-            actor.
+            might have the same key. Both checks are skipped for a backfill: a change that only indexes an actor that
+            was saved earlier.
         is_reserved: whether the actor only reserves the key, in addition to its present key. An actor does so while it
             waits for the outcome of a two-phase commit. A reserved key is checked like a unique key, and no other actor
             can get it. Scans of the index do not show it.
@@ -136,7 +136,10 @@ class GetRows:
 
 @dataclass(frozen=True, slots=True)
 class ScanRows:
-    """Asks for the rows with start <= key < end, as a `RowPage`. An end of None is open."""
+    """A request for the rows (key-value pairs) of an actor's collection in the range start <= key < end.
+
+    If `end` is None, the range has no upper bound. The store answers with a `RowPage`.
+    """
 
     actor: AddressableReference
     epoch: int
@@ -189,8 +192,8 @@ class ScanActors:
     """A request to list the saved actors of a type, sorted by actor. The store answers with an `ActorPage`.
 
     Attributes:
-        lacking: names of indexes. If there are any, list only the actors that are not yet indexed in one of them. Those
-            indexes are ready for use once the list is empty.
+        lacking: names of indexes that are being built. If any are named, an actor is listed only if at least one of
+            these indexes does not cover it yet. When no such actor is left, the indexes are ready for use.
         after: the actor with which the previous page ended.
         with_records: whether the page has each actor's epoch, version and state.
         with_keys: whether the page has each actor's keys in all indexes.

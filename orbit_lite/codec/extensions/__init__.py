@@ -64,24 +64,31 @@ class Extension(Generic[_Extended, _Value]):
         return f"<extension {self._full_name} of {self._extended}>"
 
     def get(self, message: _Extended) -> _Value:
-        """Return the extension's value, or the value of an unset field of its type. A list or sub-message is a copy."""
+        """Return this extension's value in the message.
+
+        If the extension is not set, return what an unset field of the same type reads as. A list or sub-message is
+        returned as a copy.
+        """
         value: _Value = self._read(message).value
         return value
 
     def is_set(self, message: _Extended) -> bool:
-        """Return whether the message has a value, or at least one item of a repeated extension."""
+        """Return whether this extension has a value in the message. A repeated extension needs at least one item."""
         holder = self._read(message)
         return is_sent(plan_of(self._holder).fields[0], raw_state(holder).get("value"))
 
     def set(self, message: _Extended, value: _Value) -> None:
-        """Replace the value. Raises EncodeError if it does not fit, and leaves the message unchanged."""
+        """Set this extension's value in the message, replacing any earlier value.
+
+        Raises EncodeError if the value does not fit the extension's type. The message is then unchanged.
+        """
         others = bytes(self._read(message)._unknown_fields)
         holder = self._holder()
         holder.value = list_to_keep(value) if isinstance(value, Iterator) else value
         message._unknown_fields = others + encode(holder)
 
     def clear(self, message: _Extended) -> None:
-        """Remove the value."""
+        """Remove this extension's value from the message."""
         others = bytes(self._read(message)._unknown_fields)
         if others != message._unknown_fields:  # an assignment would make a sub-message that was only read present
             message._unknown_fields = others

@@ -119,7 +119,14 @@ def _routes_of(service: Any) -> Mapping[str, Any]:
 
 
 def _part_of(generated: Any, descriptor: Any, name: str) -> Any:
-    """Return the descriptor of a field, a value or a method. Raises SymbolNotFound."""
+    """Return the descriptor of the message field, enum value or service method called `name`.
+
+    Raises SymbolNotFound if there is none.
+
+    Args:
+        generated: the generated class of the message, enum or service.
+        descriptor: the descriptor of that class.
+    """
     if isinstance(descriptor, pb.DescriptorProto):
         kind = "field"
         proto_names = {field.name: field.proto_name for field in plan_of(generated).fields}

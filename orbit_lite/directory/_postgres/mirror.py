@@ -11,11 +11,12 @@ __all__ = ["Change", "Mirror", "Position"]
 
 
 class Position(NamedTuple):
-    """Identifies a row of the log, and with it all rows before.
+    """Identifies a row in the log of key changes, and thereby the log's whole history up to that row.
 
     Attributes:
-        revision: counts the rows from 1, without gaps.
-        nonce: a random number. After a restore, other rows get the same revisions, but other nonces.
+        revision: the row's number. Rows are numbered from 1, without gaps.
+        nonce: a random number. After the database is restored from a backup, new rows may reuse the revisions of lost
+            rows. The nonce tells them apart.
     """
 
     revision: int

@@ -184,7 +184,10 @@ class PostgresKeys:
             self._has_news.set()
 
     async def _append(self, mirror: Mirror, key: str, value: bytes | None, lease: int = 0) -> bool:
-        """Write a change, unless another node has written since the last poll. Return whether it is written."""
+        """Append a key's new value to the change log in the database. A value of None deletes the key.
+
+        Return whether the row was appended. It is not if another node has written since this node's last poll.
+        """
         position = Position(mirror.position.revision + 1, _random_id())
         change = Change(position, key, value, lease)
         if position.revision % _COMPACT_EVERY == 0:

@@ -95,9 +95,10 @@ class Poll(NamedTuple):
 
 
 class Tables:
-    """Runs the SQL statements on one cluster's log of keys and its leases, on a dedicated connection.
+    """Runs the SQL for one cluster's directory in PostgreSQL, on a dedicated connection.
 
-    It creates the tables if they are missing. The methods raise OrbitError. Call `close` at the end.
+    The directory's tables hold a log of changes to its keys, and the nodes' leases. This class creates the tables if
+    they are missing. The methods raise OrbitError. Call `close` at the end.
 
     Args:
         timeout: seconds of silence after which the connection counts as broken.
@@ -136,7 +137,7 @@ class Tables:
         return [_change(*row) for row in await self._run(_LIST)]
 
     async def poll(self, known: int) -> Poll:
-        """Return the log from this revision on, and the leases that have run out."""
+        """Return the change log's rows from the revision `known` on, and the ids of the leases that have run out."""
         rows = await self._run(_POLL, known=known)
         clock_ms, overdue, first_revision, *_ = rows[0]
         changes = [] if first_revision is None else [_change(*row[2:]) for row in rows]

@@ -149,7 +149,10 @@ class MemberTable:
             raise OverloadedError(f"node {node_id} is not taken in: what members say takes {self._size} bytes already")
 
     def failed(self, node_id: NodeId, error: str, *, now: float) -> None:
-        """Note a failed attempt to reach a node, for operators, until it answers again. Unknown nodes are ignored."""
+        """Record the error of a failed attempt to reach a node. Do nothing if the node is not in the table.
+
+        Operators see the error in the node's status until the node answers again.
+        """
         self.advance(now)
         member = self._members.get(node_id)
         if member is not None:
@@ -294,7 +297,7 @@ def _types_hosted(info: NodeInfo) -> frozenset[str]:
 
 
 def _size_of(info: NodeInfo) -> int:
-    """Return roughly how many bytes the texts of the description take."""
+    """Return roughly how many bytes the strings in a node's description take: its id, URL, actor types and tags."""
     tags = info.capabilities.tags
     texts = (info.id.key, info.id.namespace, info.url, *info.capabilities.addressable_types, *tags, *tags.values())
     return sum(map(len, texts)) + _TEXT_BYTES * len(texts)

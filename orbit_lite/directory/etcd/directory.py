@@ -44,11 +44,11 @@ class EtcdDirectory:
     """A node's directory of members and actors, for a cluster that coordinates through etcd or PostgreSQL.
 
     Args:
-        store: the cluster's keys.
-        connect: returns a client for the directory of the node at a URL. The caller must serve this directory's
-            `partitions` to the other nodes.
-        host: this node.
-        incarnation: number of this start of the node, larger than all before.
+        store: the key-value store, in etcd or PostgreSQL, that the cluster's nodes share.
+        connect: takes another node's URL, and returns a client for that node's directory. The other nodes call this
+            directory in the same way, so the caller must serve its attribute `partitions` to them.
+        host: the node in which this directory runs.
+        incarnation: a number for this start of the node, larger than for all earlier starts.
         lease_duration: seconds for which the node may run actors without hearing from the store.
         placement: chooses a host for an actor, and pins actors to nodes.
     """
@@ -107,7 +107,10 @@ class EtcdDirectory:
         self._staying = self.spawn(self.session.stay(), "directory registration")
 
     async def leave(self, timeout: float = 2.0) -> None:
-        """Tell the cluster that all actors of this node have stopped, within `timeout` seconds. Idempotent."""
+        """Deregister this node, which tells the cluster that all its actors have stopped.
+
+        This waits at most `timeout` seconds for the confirmation. A second call does nothing.
+        """
         staying, self._staying = self._staying, None
         if staying is None:
             return
@@ -185,7 +188,10 @@ class EtcdDirectory:
         return self._view.hosts_of(addressable_type)
 
     async def resolve_node(self, node_id: NodeId) -> str:
-        """Return the node's registered endpoint, else its configured one. Raises NodeNotFound, PlacementUnavailable."""
+        """Return the URL that a node has registered, or else the URL that this node's configuration has for it.
+
+        Raises NodeNotFound if there is neither, and PlacementUnavailable if the list of members cannot be read.
+        """
         if (url := self._url(node_id)) is None:
             await self._catch_up()
             if (url := self._url(node_id)) is None:
@@ -292,7 +298,10 @@ class EtcdDirectory:
         return found
 
     async def _look_up(self, reference: AddressableReference) -> NodeId | str:
-        """Ask the owner of the actor's partition once. Return the actor's home, or why it has none yet."""
+        """Make one attempt to find the actor's node, by asking the node that owns the actor's directory partition.
+
+        Return the id of the actor's node, or a text that says why that node cannot be named yet.
+        """
         if doubt := self._doubt:
             return doubt
         if self.permit() is None:
@@ -403,8 +412,9 @@ class EtcdDirectory:
     def cold_start(self) -> str:
         """The reason why this node, having just started, cannot place actors yet; an empty string once it can.
 
-        This concerns the directory partitions that this node owns or is about to own. A later wait, which is caused by
-        the failure of another node, is not reported here.
+        Each node places the actors of its share of the directory's partitions. A new node must first be assigned its
+        share, and learn where those actors run. Only that first wait is reported here, and not later waits after the
+        failure of another node.
         """
         if self._view.blind_until is None:
             return ""

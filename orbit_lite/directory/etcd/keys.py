@@ -30,7 +30,7 @@ _LARGEST_VALUE_BYTES = 65_536
 
 
 def partition_of(actor: str) -> int:
-    """Return the partition of an actor, given as `actor_to_text` writes it."""
+    """Return the number of an actor's directory partition. `actor` is its name, such as `Account:s:alice`."""
     return binascii.crc32(actor.encode()) % PARTITIONS
 
 
@@ -120,7 +120,11 @@ class Entry:
 
     @cached_property
     def content(self) -> Member | tuple[Owner, ...] | ParseError | ConfigurationError | None:
-        """The parsed value, or the error if the value is invalid or too new. None for a deleted or unknown key."""
+        """The key's value, parsed into a `Member` or into the owners of the directory's partitions.
+
+        If the value is invalid, or has the format of a newer release, the error is returned instead of being raised.
+        The result is None if the key was deleted, or is of an unknown kind.
+        """
         if self.value is None or not (self.key == OWNERS or self.key.startswith(MEMBERS)):
             return None
         try:

@@ -98,9 +98,9 @@ class Partitions:
                 self._rebuilds[owner] = self._spawn(self._rebuild(table), "rebuild partitions")
 
     async def purge(self) -> None:
-        """Remove from this node's tables all actors whose hosts have left the cluster and can run no actors any more.
+        """Forget where actors were placed, if their nodes have left the cluster and have certainly stopped them.
 
-        Other tasks get a turn after each partition.
+        This goes through all directory partitions that this node owns, and yields to the event loop after each.
         """
         if self._purged != self._view.endings:
             self._purged = self._view.endings
@@ -109,7 +109,10 @@ class Partitions:
                 await asyncio.sleep(0)
 
     def node_of(self, registration: int) -> NodeId | None:
-        """Return the node that has this registration id, or None if that registration can run no actors."""
+        """Return the node that has this registration id (the id of its lease in etcd).
+
+        Return None if the registration is unknown, or has ended and all its actors have certainly stopped.
+        """
         member = (
             self._view.suspects[registration][0]
             if registration in self._view.suspects
@@ -196,7 +199,10 @@ class Partitions:
                 table.reported.add(registration)
 
     async def _ask(self, table: Table, member: Member, partitions: Sequence[int]) -> bool:
-        """Ask a member which actors it hosts, and put them into the table. Return whether the report was complete."""
+        """Ask a member which actors it hosts in these directory partitions, and add those actors to `table`.
+
+        Return whether the member's whole list has arrived.
+        """
         room = most_holdings(member.info)
         try:
             async with contextlib.aclosing(self.peer(member).report(table.owner, partitions, member.life)) as pages:
@@ -212,14 +218,15 @@ class Partitions:
     async def _eject(self, table: Table, registrations: Sequence[int]) -> None:
         """Expel nodes that still renew their leases in etcd, but have not answered this node for a lease duration.
 
-        The new owner of a partition needs every member's list of actors, so such nodes would block each new owner.
-        Deleting their keys removes them from the cluster.
+        A node that takes over a directory partition must get a list of actors from every member before it can place
+        actors. A member that never answers would block it forever. So this deletes such members' keys in etcd, which
+        removes them from the cluster.
 
-        But this node may itself be the one that is cut off. So there are two safeguards:
+        But the fault may lie with this node, if it is cut off from the others. So there are two safeguards:
 
-        - It expels nobody unless more members have answered it than have stayed silent.
-        - If it has lost its own lease earlier, another member may have expelled it. It then spares all nodes that were
-          members at that time, so that two nodes do not keep expelling each other.
+        - This node expels nobody unless more members have answered it than have stayed silent.
+        - If this node has lost its own lease earlier, another member may have expelled it. This node then spares all
+          nodes that were members at that time, so that two nodes do not keep expelling each other.
         """
         if len(table.reported) <= len(registrations):
             return

@@ -30,11 +30,13 @@ class Answer(NamedTuple):
 
 
 class Page(NamedTuple):
-    """One page of the report in which a node lists its actors for the new owner of their partitions.
+    """One page of a node's list of the actors that it hosts.
+
+    A node sends this list to another node that has taken over the actors' directory partitions.
 
     Attributes:
         actors: (actor, epoch) pairs.
-        is_settled: whether the reporting node is sure that no node which has left the cluster is still running actors.
+        is_settled: whether the sender is sure that all former members of the cluster have stopped their actors.
     """
 
     actors: Sequence[tuple[str, int]]
@@ -42,7 +44,7 @@ class Page(NamedTuple):
 
 
 class Host(Protocol):
-    """What the directory needs from the node in which it runs."""
+    """The interface through which the directory queries and controls the node in which it runs."""
 
     @property
     def info(self) -> NodeInfo: ...

@@ -67,10 +67,11 @@ class DirectoryPeerService(lite.DirectoryPeerBase):
 
 
 class DirectoryPeerClient:
-    """Calls the directory of the node at a URL by gRPC. It implements `Peer`.
+    """A gRPC client for the directory of the node at `url`. It implements the interface `Peer`.
 
     Args:
-        timeout: seconds for each call, and for each page of a report, which may have thousands of pages.
+        timeout: seconds for each call. For the streaming call `report`, the limit applies to each page, because there
+            may be thousands of pages.
     """
 
     def __init__(self, pool: ConnectionPool, timeout: float, url: str) -> None:

@@ -45,13 +45,13 @@ PATIENCE = 1 / 4
 
 
 class Session:
-    """Keeps a node registered in etcd, and keeps its copy of the keys (`view`) up to date.
+    """Keeps a node registered in etcd, and keeps `view`, the node's copy of the directory's keys, up to date.
 
-    Run `follow`, `stay` and `coordinate` as tasks.
+    The caller must run the methods `follow`, `stay` and `coordinate` as background tasks.
 
     Args:
-        changed: called after each change of the view or of this node's registration.
-        lost: called when the lease is lost, with the seconds that are left to stop the actors.
+        changed: called after each change of `view` or of this node's registration.
+        lost: called when the node's lease is lost, with the seconds that are left to stop its actors.
     """
 
     def __init__(
@@ -106,7 +106,10 @@ class Session:
         await self._news.wait()
 
     async def wait_for(self, condition: Callable[[], bool]) -> bool:
-        """Wait briefly until a change of the view makes `condition` true. Return whether it is true."""
+        """Wait briefly for `condition()` to become true, and return whether it has.
+
+        The condition is checked again whenever this node's copy of the directory's keys changes.
+        """
         if not condition():
             with contextlib.suppress(builtins.TimeoutError):
                 async with asyncio.timeout(self.lease_duration * PATIENCE / 2):
@@ -169,7 +172,7 @@ class Session:
     # ------------------------------------------------------------ this node
 
     def announce(self) -> None:
-        """Make the next renewal happen now, so that it writes the node's current description to etcd."""
+        """Trigger a renewal of this node's lease now. Each renewal also writes the node's description to etcd."""
         self._must_renew.set()
 
     async def stay(self) -> None:
@@ -283,10 +286,10 @@ class Session:
                 )
 
     async def _write(self, registration: int, entry: Entry | None) -> None:
-        """Write the node's current description to its key, unless the key has it already.
+        """Write this node's current description to its key in etcd, unless the key already holds that description.
 
         Args:
-            entry: the key as it was just read.
+            entry: the node's key and its value, as just read from etcd; None if the key is absent.
         """
         if registration != self.holdings.life:
             return
@@ -320,9 +323,9 @@ class Session:
     def _succeed(self, entry: Entry | None) -> None:
         """Prepare to overwrite this node's key in etcd, which another process with the same node id may have written.
 
-        Before this process first registers, it raises its incarnation number above the number in the key. Afterwards, a
-        higher number in the key means that a newer process has taken over the node id. This method then raises
-        NodeSuperseded.
+        The key holds the writer's incarnation number, which grows with each start of the node. If this process has not
+        registered yet, it increases its own number above that one. If it has registered before, a higher number in the
+        key means that a newer process has taken over the node id. This method then raises NodeSuperseded.
         """
         other = None if entry is None else entry.content
         if not isinstance(other, Member):
@@ -380,9 +383,9 @@ class Session:
         return (senior := self.view.senior) is not None and senior.life == self.holdings.life
 
     async def coordinate(self) -> None:
-        """Keep each partition assigned to an owner, until cancelled.
+        """Assign each directory partition to a node, and reassign partitions as members change, until cancelled.
 
-        The write is a compare-and-swap, so several nodes may try it at once.
+        The assignment is written to etcd by compare-and-swap, so it does no harm if several nodes try at once.
         """
         view = self.view
         while True:
@@ -404,8 +407,9 @@ class Session:
 
 
 def _cause(error: Exception) -> str:
-    """Return the error's text without the part about the next attempt, which differs each time.
+    """Return an error's message without its ending "; next attempt …", which differs for each retry.
 
-    Otherwise the text would change with every retry, and each change is logged as a change of the node's readiness.
+    The message becomes the reason why the node is not ready, and each change of that reason is logged. With the
+    ending, every retry would be logged.
     """
     return (error.message if isinstance(error, OrbitError) else str(error)).partition("; next attempt")[0]

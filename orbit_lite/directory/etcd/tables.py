@@ -62,12 +62,12 @@ class Table:
         return self.is_complete
 
     def take(self, registration: int, page: Page) -> None:
-        """Add one page of a node's list of its actors to the table.
+        """Record that a node hosts the actors in `page`, which is one page of the list that the node has sent.
 
-        After the last page, the caller must add the node to the set `reported`.
+        After the last page, the caller must add the node to `self.reported`, the set of nodes whose lists are complete.
 
         Args:
-            registration: the registration id of the node that has sent the list.
+            registration: the registration id of that node.
         """
         for actor, epoch in page.actors:
             entries = self.partitions.get(partition_of(actor))
@@ -78,7 +78,7 @@ class Table:
 
     @property
     def waits(self) -> str:
-        """The reason why the table is not complete yet, as text for messages."""
+        """The reason why this table does not list all actors of its partitions yet, as text for messages."""
         view = self._view
         if silent := [view.live[registration].info for registration in self.missing if registration in view.live]:
             names = ", ".join(f"{info.id} at {info.url}" for info in silent[:_NAMED])
@@ -89,10 +89,11 @@ class Table:
         return "the cluster waits one lease after it has found its directory, since nodes that it lacks may still run"
 
     def locate(self, actor: str, asker: int) -> Answer:
-        """Return the node that hosts an actor, or is chosen to. If the asker is that node, give it a new epoch.
+        """Answer a node's question which node hosts an actor. If the actor has no host, choose one.
 
-        The table records a new placement only when the chosen node itself asks. Any other asker is only told which node
-        was chosen. So if its call never reaches that node, no unused placement stays in the table.
+        If the asking node is itself the host or the chosen node, the table records it as the host, and gives it a new
+        epoch (a fencing token). Any other asker is only told the node, and nothing is recorded. So if the asker's call
+        to the actor never reaches the chosen node, no unused placement stays in the table.
 
         Args:
             asker: the registration id of the asking node.
@@ -132,7 +133,7 @@ class Table:
             del entries[actor]
 
     def purge(self, partition: int) -> None:
-        """Delete a partition's placements on nodes whose registrations have ended."""
+        """Forget the hosts of a partition's actors, if those hosts have left and can no longer be running actors."""
         entries, may_run = self.partitions.get(partition, {}), self._view.may_run
         for actor in [actor for actor, (registration, _) in entries.items() if not may_run(registration)]:
             del entries[actor]

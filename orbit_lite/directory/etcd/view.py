@@ -19,7 +19,10 @@ _DEPARTED_LEASES = 20
 
 
 class View:
-    """The cluster as one node knows it. Times are seconds of this node's monotonic clock."""
+    """One node's copy of the directory's keys in etcd: the cluster's members, and the owner of each partition.
+
+    All times are in seconds of this node's monotonic clock.
+    """
 
     def __init__(self, lease_duration: float) -> None:
         self.revision = 0
@@ -68,10 +71,10 @@ class View:
         return lost
 
     def apply(self, entries: Iterable[Entry], now: float) -> list[NodeId]:
-        """Apply changes of keys, in the order in which etcd made them.
+        """Apply changes of etcd's keys to this view, in the order in which etcd made them.
 
         Returns:
-            The members whose keys were deleted, and that have not announced before that they stopped.
+            The members that have vanished: their keys were deleted before they had announced that they stopped.
         """
         lost = []
         for entry in entries:
@@ -121,9 +124,10 @@ class View:
             self._senior = member
 
     def confirm(self, moment: float) -> list[NodeId]:
-        """Stop waiting for the nodes whose keys have vanished, and whose leases had certainly run out by `moment`.
+        """Stop waiting for vanished nodes whose leases had certainly run out by `moment`.
 
-        Those nodes can no longer be running actors, so their actors may be placed elsewhere.
+        When a node's key vanishes from etcd, the node may run its actors until its lease ends. Only after that may
+        the actors be placed elsewhere.
 
         Args:
             moment: the last time at which this node verified that etcd had not been restored from a backup. The current
@@ -150,16 +154,15 @@ class View:
         return forgotten
 
     def vouch(self, term: int) -> None:
-        """Accept another node's assurance that no former member still runs actors.
+        """Accept another node's assurance that no former member still runs actors, if the assurance is recent enough.
 
         A view begins by listing all keys in etcd. The listing does not show members whose keys vanished shortly before,
         although they may still run actors. Without an assurance, this node has to wait one lease duration for them.
 
         Args:
-            term: shows how recent the other node's knowledge is. It is the term of a partition's owner (a number that
-                grows with each change of owner) that the other node knew when it gave the assurance. If this term is
-                not newer than all terms in the listing, the other node may not know yet what happened before the
-                listing. Its assurance is then ignored.
+            term: dates the assurance. A term is a number that grows whenever a directory partition changes its owner,
+                and the other node already knew of this term. The assurance counts only if `term` is higher than all
+                terms in the listing. Otherwise the other node's knowledge may be older than the listing.
         """
         if term > self._listed_term:  # else that node may not know yet what happened before the listing
             self.blind_until = None
@@ -189,7 +192,7 @@ class View:
 
     @property
     def senior(self) -> Member | None:
-        """The oldest member. It assigns the partitions."""
+        """The member whose process started first. It decides which node owns each directory partition."""
         if self._senior is None:
             self._senior = min(self.live.values(), key=attrgetter("incarnation", "life"), default=None)
         return self._senior

@@ -273,18 +273,23 @@ class Heartbeats:
             return False
 
     async def _end(self, known: Register) -> None:
-        """Record in the log that a silent node is suspected, and expire it if most voters confirm its silence."""
+        """Try to end the lease of a node whose heartbeats have stopped. `known` is its latest `Register` entry.
+
+        First mark the node in the log as suspected of being dead. Then end its lease, if a majority of the Raft voters
+        confirms that they have not heard from it for the whole length of the lease.
+        """
         if not _leases.is_suspected(known) and not await self._commit(known := _leases.suspicion(known)):
             return
         if await self._is_over(known):
             await self._expire(known, _leases.length_of(known))
 
     async def _outwait(self, known: Register) -> None:
-        """End the lease of a node whose event loop is blocked, and that has no heartbeat lease.
+        """End the lease of a node whose event loop is blocked, if that node does not renew its lease by heartbeats.
 
-        Such a node renews its lease only by log entries, so the voters cannot tell how long it has been silent.
-        Instead, commit an entry that marks the node as suspected, after which the log refuses its renewals. Then wait
-        for the whole length of its lease, and commit the entry that ends the lease.
+        Such a node renews its lease only by log entries, so the Raft voters cannot tell how long it has been silent.
+        This method therefore commits an entry that marks the node as suspected of being dead. From then on, the
+        directory refuses the node's renewals. The method then waits for the whole length of the lease, and commits an
+        entry that ends it.
         """
         suspected, length = known if _leases.is_suspected(known) else _leases.suspicion(known), known.lease_ms / 1000
         for _ in range(3):

@@ -42,7 +42,7 @@ class HomeWatch:
         self._tasks = Tasks()
 
     def start(self) -> None:
-        """Start following the directory."""
+        """Start watching the directory's changes and this node's lease, in order to stop actors that must leave."""
         self._directory.on_lease_lost = self._lease_lost
         self._tasks.spawn(self._follow(), "follow the directory")
 

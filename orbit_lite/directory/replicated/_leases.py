@@ -144,7 +144,10 @@ def length_of(register: Register) -> float:
 
 
 def is_suspected(register: Register) -> bool:
-    """Return whether the leader wrote this entry because the node is silent: to suspect the node, or to expire it."""
+    """Return whether the leader wrote this `Register` entry about a node whose heartbeats have stopped.
+
+    Such an entry either marks the node as suspected of being dead, or ends the node's lease.
+    """
     return _SUSPECTED in register.info.capabilities.tags
 
 
@@ -221,9 +224,9 @@ class Support:
         self._latest: dict[NodeId, tuple[float, frozenset[NodeId]]] = {}
 
     def take(self, witness: NodeId, asked: float, answer: Answer) -> bool:
-        """Count the answer of the voter `witness` to the heartbeat that was sent at the time `asked`.
+        """Record the answer of the Raft voter `witness` to the heartbeat that this node sent at the time `asked`.
 
-        Return True if a majority has now accepted a newer heartbeat than before, so that `since` has advanced.
+        Return True if this advances `self.since`, the send time of the latest heartbeat that a majority has accepted.
         """
         voters = answer.voters
         if answer.silence is None or witness not in voters:
@@ -259,11 +262,11 @@ class Pace:
         return usable(length, self._grace) - self.interval
 
     def note(self, gap: float, now: float) -> None:
-        """Record how long the lease went without a renewal, for the choice of its length.
+        """Record the time between two renewals of the lease, so that later leases can be long enough for such delays.
 
         Args:
-            gap: seconds from when the node sent one accepted heartbeat to when it got the answer to the next accepted
-                heartbeat.
+            gap: the seconds from sending one heartbeat to receiving the answer to the next. Only heartbeats that were
+                accepted count.
         """
         delay = gap - self.interval
         if delay < self._bears(self._lengths[-1]):  # else it was an outage, which no lease would have outlasted
@@ -295,9 +298,10 @@ class Pace:
 
 
 class Witness:
-    """A voter's memory of when it last got a heartbeat from each node.
+    """A Raft voter's record of when it last accepted a heartbeat from each node.
 
-    The argument `known` of the methods is always that node's latest `Register` entry in the local replica.
+    Several methods take the argument `known`. It is the latest `Register` entry of the node in question, as the voter's
+    replica of the directory has it.
     """
 
     def __init__(self, now: float) -> None:

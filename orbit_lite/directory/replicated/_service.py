@@ -104,9 +104,10 @@ class Witnesses:
         self._channels: dict[NodeId, tuple[str, Channel]] = {}
 
     async def ask(self, witness: NodeId, request: Renew | Testify) -> Answer:
-        """Send a request to a voter, and return its answer.
+        """Send a heartbeat (`Renew`) or a question about a silent node (`Testify`) to the Raft voter `witness`.
 
-        Raises OrbitError, with the code UNIMPLEMENTED if the voter runs an earlier release.
+        Return the voter's answer. Raises OrbitError, with the code UNIMPLEMENTED if the voter's release is too old to
+        know these requests.
         """
         method, revision = ("Renew", 0) if isinstance(request, Renew) else ("Testify", request.revision)
         founding, channel = self._log.founding, self._channel(witness)

@@ -96,7 +96,7 @@ class Register:
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """The command that places an actor on a node, unless the actor has a home already."""
+    """The command that places an actor on a node, unless the actor is already placed on some node."""
 
     reference: AddressableReference
     node_id: NodeId
@@ -104,7 +104,10 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class Release:
-    """The command with which a node gives up an actor that was placed on it with this epoch."""
+    """The command with which a node gives up an actor, so that the actor can be placed anew.
+
+    It takes effect only if the actor is still placed on that node with the same `epoch` (its fencing token).
+    """
 
     reference: AddressableReference
     node_id: NodeId
@@ -118,7 +121,7 @@ Command: TypeAlias = Tick | Register | Place | Release
 
 
 class Refusal(enum.Enum):
-    """Why a command had no effect."""
+    """The reason why the replicated directory has refused a command."""
 
     MALFORMED = "malformed"
     """The command could not be read."""
@@ -164,10 +167,10 @@ class ActorPlacement:
 
 @dataclass(frozen=True, slots=True)
 class Released:
-    """The reply to `Release`.
+    """The reply to `Release`, the command with which a node gives up an actor.
 
     Attributes:
-        was_held: whether the actor still had the placement with this epoch.
+        was_held: whether the actor was still placed on that node with the command's epoch. If not, nothing has changed.
     """
 
     was_held: bool

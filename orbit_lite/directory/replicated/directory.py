@@ -287,8 +287,8 @@ class ReplicatedDirectory:
     def _use_stand_in(self, propose: Callable[..., Coroutine[Any, Any, bytes]] | None) -> None:
         """Send the directory's commands through `propose` instead of the local log. None switches back to the log.
 
-        A node that has left the Raft group cannot use its own log. With a function that proposes through another
-        member, it can still renew its lease until it calls `leave`.
+        A node that has left the Raft group cannot propose to its own log, but must renew its lease until it calls
+        `leave`. It therefore passes a function that forwards its commands to another member.
         """
         self._stand_in = propose
         if self._heartbeats is not None:
@@ -346,11 +346,11 @@ class ReplicatedDirectory:
 
     @property
     def lease_ends(self) -> float:
-        """The loop time until which this node may run actors without a renewal of its lease.
+        """The event loop's time until which this node may run actors without a renewal of its lease.
 
-        The node's shards (its other event loops) are told this time. They run actors until then, even if the lease
-        changes, because they may not hear of the change. One such change is a switch to a shorter lease. So the result
-        may be earlier than the end of the present lease, to hold for a shorter lease too.
+        This time is sent to the node's shards (its other event loops), which rely on it even if the lease changes
+        later. The node may switch to a shorter lease before a shard hears of that. To be safe in that case too, the
+        result may be earlier than the end of the present lease.
         """
         ends = self._registration.lease.ends
         if self._heartbeats is not None and len(self._log.get_cluster_nodes()) > 1:
@@ -390,7 +390,10 @@ class ReplicatedDirectory:
         return placement.epoch if record is not None and record.incarnation == self._registration.incarnation else None
 
     async def release(self, reference: AddressableReference, epoch: int) -> None:
-        """Report that the actor no longer lives here. Raises what `RaftConsensus.propose` raises."""
+        """Tell the cluster that this node no longer runs the actor, so that the actor can be placed anew.
+
+        The errors of `RaftConsensus.propose` pass through.
+        """
         info = self._registration.info
         if info is None:
             return
@@ -401,9 +404,9 @@ class ReplicatedDirectory:
     # ------------------------------------------------------------ the leases of others
 
     def _witness(self, request: Renew | Testify) -> Answer:
-        """Answer another member's heartbeat, or the leader's question about a silent node.
+        """Answer another member's heartbeat, or the leader's question about a node whose heartbeats have stopped.
 
-        Raises ClusterError unless this directory runs.
+        Raises ClusterError if this directory does not handle heartbeats now, for example before it has started.
         """
         if self._heartbeats is None:
             raise ClusterError("this node is no witness of leases now", code=Status.UNAVAILABLE)
@@ -586,10 +589,9 @@ class ReplicatedDirectory:
         raise AddressableNotFound(str(reference))
 
     async def _carried(self, reference: AddressableReference) -> NodeId | None:
-        """Try to place the actor on a node by piggybacking on another log entry, and return the actor's node.
+        """Try to place the actor on a node without a log entry of its own, and return the actor's node.
 
-        That log entry is shared with other placements and with actors' state changes, which saves an entry for each
-        actor.
+        The placement is added to a shared log entry, which also holds other placements and actors' state changes.
 
         Return None if the actor still has no node. The caller then sends a separate `Place` command, which either
         places the actor or tells why that is impossible.
@@ -657,7 +659,11 @@ class ReplicatedDirectory:
     # ------------------------------------------------------------ the log
 
     async def _ask(self, command: Command, timeout: float | None = None) -> Reply:
-        """Send a command to the cluster and return its reply. All commands but `Tick` are safe to retry."""
+        """Propose a command to the replicated log, and return the directory's reply.
+
+        After a retryable error, the command is proposed again until the timeout. The exception is `Tick`, which would
+        advance the cluster's clock twice if both proposals were committed.
+        """
         limit = self._request_timeout if timeout is None else timeout
         data, propose = encode_command(command), self._stand_in or self._log.propose
         deadline = asyncio.get_running_loop().time() + limit

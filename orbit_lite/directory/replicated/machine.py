@@ -125,7 +125,7 @@ class NodeFull:
 
 @dataclass(frozen=True, slots=True)
 class Resync:
-    """Reports that the changes up to the log's `index` were skipped.
+    """Tells a listener that it has missed changes of the directory, up to the log index `index`.
 
     The listener must read the whole directory again.
     """
@@ -211,9 +211,10 @@ class DirectoryMachine:
         return encode_reply(reply)
 
     def _apply_carried(self, index: int, releases: Sequence[str], homes: Sequence[str]) -> None:
-        """Apply the `Release` and `Place` commands that were added to a log entry with actors' state changes.
+        """Apply the `Release` and `Place` commands that share a log entry with changes of actors' state.
 
-        The releases are applied first, so that the placements can use the room that they free on their nodes.
+        A `Release` removes an actor from a node, and a `Place` puts an actor on a node. The releases are applied first,
+        because they may make room for the placements.
 
         Args:
             releases: actor, node and epoch of each `Release`, in one flat list.
@@ -331,7 +332,10 @@ class DirectoryMachine:
     # ------------------------------------------------------------ snapshots
 
     def snapshot(self) -> Iterator[bytes]:
-        """Return the whole directory in pieces, which may be made in another thread; equal states give equal bytes."""
+        """Return a snapshot of the whole directory, as an iterator over chunks of JSON.
+
+        The iterator works on a copy of the state, so another thread may consume it. Equal states give equal bytes.
+        """
         rest = {
             "format": _FORMAT,
             "index": self.index,
@@ -403,7 +407,10 @@ def _slack(lease_ms: int) -> int:
 
 
 def _refusal(register: Register, known: Register) -> Refused | None:
-    """Return a refusal if the command `register` is older than the node's recorded command `known`, else None."""
+    """Return a refusal if a node's `Register` command is outdated, and otherwise None.
+
+    The command `register` is outdated if it is older than `known`, the last command applied for the same node.
+    """
     node_id = register.info.id
     if register.incarnation < known.incarnation:
         return Refused(Refusal.SUPERSEDED, f"{node_id} was started again as incarnation {known.incarnation}")

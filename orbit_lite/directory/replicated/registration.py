@@ -58,11 +58,12 @@ class Ask(Protocol):
 class Registration:
     """Registers one node in the replicated directory, and renews its lease.
 
-    The durations mean the same as in `ReplicatedDirectory`.
+    For `lease_duration`, `request_timeout` and `grace`, see `ReplicatedDirectory`.
 
     Args:
         info: describes the node; None for a node that only reads the directory and never registers.
-        incarnation: the number of the node's first registration in this process, larger than all before.
+        incarnation: the number with which this process first registers. It must be larger than all numbers that the
+            node has used before.
         read: waits until the local replica has all committed entries (`ReplicatedLog.read`); None if the replica is
             never behind.
 
@@ -119,7 +120,10 @@ class Registration:
     # ------------------------------------------------------------ saying what this node is
 
     async def set(self, info: NodeInfo) -> None:
-        """Register a new description of the node. If that raises, it is retried in the background."""
+        """Register a new description of the node, and wait for the cluster's reply.
+
+        If the attempt fails, its error is raised, and the registration is retried in the background.
+        """
         self._take(info)
         try:
             await self._register()
@@ -324,7 +328,10 @@ class Registration:
 
     @property
     def is_known(self) -> bool:
-        """Whether the local replica has this node's latest description; always True for a node that never registers."""
+        """Whether this node's replica of the directory has applied the latest description that the node has registered.
+
+        This is always True for a node that never registers, or can no longer register.
+        """
         if self.info is None or self.failure is not None:
             return True
         return self.is_current and self._machine.nodes[self.info.id].register.revision >= self._revision
@@ -332,10 +339,12 @@ class Registration:
     # ------------------------------------------------------------ the lease
 
     def want(self, length: float) -> None:
-        """Set the desired length, in seconds, of the lease that heartbeats renew. Infinity means no such lease.
+        """Set the length, in seconds, that this node wants for the lease that its heartbeats renew.
 
-        The node switches to a shorter lease only once a majority of the voters has answered a recent heartbeat.
-        Otherwise the shorter lease could run out at once.
+        With infinity, heartbeats renew no lease, and the node relies on renewals through the log.
+
+        The node switches to a shorter lease only once a majority of the Raft voters has answered a recent heartbeat.
+        A lease counts from that heartbeat, so after an old one the shorter lease could run out at once.
         """
         self._wanted = length
         is_due = length > self._proposed or (length < self._proposed and self._can_rely_on(length))
@@ -343,23 +352,27 @@ class Registration:
             self._renew.set()
 
     def _can_rely_on(self, length: float) -> bool:
-        """Return whether the node can safely switch to a heartbeat lease of `length` seconds.
+        """Return whether the node can safely shorten the lease that its heartbeats renew to `length` seconds.
 
-        There are two conditions. A majority must have accepted a heartbeat so recently that more than half of the new
-        lease would be left. And the node must not have told its shards (its other event loops) that they may run actors
-        beyond the end of the new lease.
+        There are two conditions:
+
+        - A lease counts from the last heartbeat that a majority of the Raft voters has accepted. That heartbeat must be
+          so recent that more than half of the new lease is left.
+        - The node has told its shards (its other event loops) until when they may run actors. That time must not be
+          after the end of the new lease.
         """
         now, seconds = asyncio.get_running_loop().time(), usable(length, self._grace)
         return now - self.support.since < seconds / 2 and self.promised <= now + seconds
 
     def take_support(self, support: Support, witness: NodeId, asked: float, answer: Answer) -> bool:
-        """Count a voter's answer to a heartbeat. Return True if a majority has now accepted a newer heartbeat.
+        """Record a Raft voter's answer to a heartbeat of this node, and extend the node's lease if possible.
 
-        Such a majority extends the node's lease.
+        The lease is extended when a majority of the voters has accepted a newer heartbeat than before. Return whether
+        this answer has completed such a majority.
 
         Args:
-            support: the object that counted the answers (`self.support`) when the heartbeat was sent. If the node has
-                begun a new registration since then, it has another such object, and the answer is ignored.
+            support: the value of `self.support` when the heartbeat was sent. Each registration of the node has its own
+                `Support`, so an answer that belongs to an earlier registration is recognized and ignored.
             witness: the voter that has answered.
             asked: the loop time at which the heartbeat was sent.
         """
@@ -412,10 +425,11 @@ class Registration:
         return self.lease.permit() is not None
 
     def follow(self, change: Change) -> None:
-        """React to a change of the directory that may have taken actors away from this node.
+        """React to a change of the directory, if the change may have taken actors away from this node.
 
-        Increase the counter that `LocalLease.permit` returns, which signals that an actor may have left. If the leader
-        has marked this node as suspected of being dead, also renew the registration at once.
+        In that case, increase the counter that `LocalLease.permit` returns. Its readers then know that an actor may no
+        longer belong here. If the leader has marked this node as suspected of being dead, also renew the node's
+        registration at once.
         """
         match change:
             case NodeChange(node_id=node_id) if self.info is None or node_id != self.info.id:

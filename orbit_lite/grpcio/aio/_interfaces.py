@@ -114,7 +114,7 @@ class RpcContext(_Subscriptable, metaclass=ABCMeta):
 
 
 class Call(RpcContext):
-    """A call as its client sees it."""
+    """The interface of the object through which an asyncio client gets a call's metadata and status."""
 
     @abstractmethod
     async def initial_metadata(self) -> Any: ...
@@ -179,7 +179,7 @@ class StreamStreamCall(Generic[RequestType, ResponseType], Call):
 
 
 class ServicerContext(Generic[RequestType, ResponseType], _Abstract):
-    """A call as its handler sees it."""
+    """The interface of the `context` argument, through which an asyncio handler inspects and controls its call."""
 
     @abstractmethod
     async def read(self) -> Any: ...
@@ -251,7 +251,7 @@ class ServicerContext(Generic[RequestType, ResponseType], _Abstract):
 
 
 class Channel(_Abstract):
-    """Makes calls to a target."""
+    """The interface of an asyncio gRPC channel, through which a client calls a server."""
 
     @abstractmethod
     async def __aenter__(self) -> Self: ...
