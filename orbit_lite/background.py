@@ -184,7 +184,7 @@ def share_gil(owner: object, *, is_needed: bool) -> None:
 
 
 def note_gil_holder(name: str) -> None:
-    """Record that a thread running the named work has just kept the GIL from an event loop for a long time."""
+    """Record that a thread has just stalled an event loop by holding the GIL. `name` describes the thread's work."""
     _gil_holder[:] = [(name, time.monotonic())]
 
 

@@ -33,9 +33,10 @@ class Counts:
 
 
 class Store(Protocol):
-    """The interface of a storage backend for actors' records, as a journal (a node's writer of log entries) uses it.
+    """The interface of a storage backend for actors' records.
 
-    The records change when those log entries are applied. Each async method may raise OrbitError.
+    Its user is the journal, the object that writes a node's log entries. The records change when those entries are
+    applied. Each async method may raise OrbitError.
     """
 
     #: Called after an entry that has scheduled or changed calls.
@@ -64,10 +65,13 @@ class Store(Protocol):
         """Return whether the activation with this epoch is the actor's latest, as far as this node knows."""
 
     def counts(self) -> Counts:
-        """Return the numbers of records and scheduled calls in the store, as far as this node knows."""
+        """Return how many actor records and scheduled calls the store has. The counts may be out of date."""
 
     def _backlog(self) -> Awaitable[object] | None:
-        """Return an awaitable that delays the next entry if the store is far behind with its writes; else None."""
+        """Return an awaitable to await before the next log entry is sent, or None if there is no need to wait.
+
+        A wait is needed if the store has applied many changes that it has not yet written to disk.
+        """
 
     async def read(self, question: Callable[[RecordsState], _Answer]) -> _Answer:
         """Run a query function on the records. It may run several times, and must change nothing."""

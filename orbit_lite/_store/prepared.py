@@ -51,9 +51,9 @@ class PreparedState:
     parts: int = 0
 
     def to_bytes(self) -> bytes:
-        """Encode this prepared state as an actor's record, for `prepared_state` to decode.
+        """Encode this object as the bytes to save in place of the actor's state. `prepared_state` decodes them.
 
-        If `parts` is 0, it is left out of the encoding, so that all earlier releases can read the record.
+        The attribute `parts` is omitted if it is 0, so that all earlier releases can read the bytes.
         """
         items = [self.transaction, _text(self.before), _text(self.after)]
         return _PREFIX + json.dumps([*items, self.parts] if self.parts else items).encode()
@@ -62,7 +62,7 @@ class PreparedState:
 def prepared_state(record: bytes | None) -> PreparedState | None:
     """Decode the saved state of an actor that waits for the outcome of a two-phase commit.
 
-    Return None if `record` is an ordinary state, or None.
+    Return None if the actor is not waiting: `record` is then an ordinary state, or is None itself.
     """
     if record is None or not record.startswith(_PREFIX):
         return None
@@ -117,8 +117,8 @@ def committed(actor: AddressableReference, claimed: Life, prepared: PreparedStat
 
     Args:
         claimed: The actor's record, with its current epoch and version.
-        parts: The pending changes to the actor's rows, scheduled calls and index keys. `prepare` has encoded them, and
-            saved them in pieces in temporary rows. These are the values of those rows.
+        parts: The encoded changes to the actor's rows, scheduled calls and index keys, in pieces. `prepare` has saved
+            each piece in a temporary row.
     """
     if len(parts) != prepared.parts:
         raise StorageError(f"a prepared actor has {len(parts)} of the {prepared.parts} parts of its change")
@@ -127,7 +127,7 @@ def committed(actor: AddressableReference, claimed: Life, prepared: PreparedStat
 
 
 def aborted(actor: AddressableReference, claimed: Life, prepared: PreparedState) -> Change:
-    """Return the change that aborts a prepared actor's transaction, and restores its previous state."""
+    """Return the change that aborts an actor's part of a two-phase commit, by restoring the actor's previous state."""
     change = Change(actor, claimed.epoch, claimed.version, claimed.version + 1)
     if claimed.version == 1:  # it had no record
         return change

@@ -32,10 +32,10 @@ _Item = TypeVar("_Item")
 
 
 def answer(state: RecordsState, question: Question) -> Page:
-    """Return one page of results for a query about rows, an index or actors.
+    """Run a query for rows, index entries or actors, and return one page of results.
 
     Raises:
-        CommitRefused: The query asks for rows in the name of an activation that has ended.
+        CommitRefused: The query for rows comes from an actor's activation, and that activation has already ended.
     """
     if isinstance(question, GetRows | ScanRows):
         return _rows(state, question)

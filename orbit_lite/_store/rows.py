@@ -24,13 +24,13 @@ NO_SPACE: Final = StoredSpace(b"", 0, b"", b"")
 
 
 def pack_spaces(spaces: Mapping[str, StoredSpace]) -> bytes:
-    """Encode the metadata of an actor's row spaces for storage. Without spaces, return empty bytes."""
+    """Encode the metadata of an actor's row spaces (named groups of rows) for storage. An empty mapping gives b""."""
     listed = {name: [one.id.hex(), one.size, one.floor.hex(), one.header.hex()] for name, one in spaces.items()}
     return json.dumps(listed).encode() if spaces else b""
 
 
 def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
-    """Decode the metadata of an actor's row spaces, which `pack_spaces` has encoded."""
+    """Decode the result of `pack_spaces`: the metadata of an actor's row spaces (named groups of rows), by name."""
     if not packed:
         return {}
     return {
@@ -40,16 +40,20 @@ def unpack_spaces(packed: bytes) -> dict[str, StoredSpace]:
 
 
 def new_space_id(change: Change, epoch: int, name: str) -> bytes:
-    """Return a unique id for a row space that a change creates or clears.
+    """Return a new id for a row space (a named group of an actor's rows) that `change` creates or clears.
 
-    It is unique because an actor never has the same epoch and version twice.
+    The id is a hash of the actor, its epoch, its new version and the space's name. It is unique, because no two changes
+    of an actor have the same epoch and version.
     """
     seed = f"{epoch} {change.version} {len(name)} {name}{change.stored_actor}"
     return blake2b(seed.encode(), digest_size=16).digest()
 
 
 class Rows:
-    """Reads and changes the rows of all actors. It combines the stored tables with recent changes in memory."""
+    """Reads and changes the key-value rows in which actors store their collections.
+
+    A read sees the stored tables, overlaid with the recent changes that are still in memory.
+    """
 
     def __init__(self, layers: Layers) -> None:
         self._layers = layers
@@ -74,7 +78,7 @@ class Rows:
     def scan(
         self, space: StoredSpace, start: bytes, end: bytes | None, is_reversed: bool
     ) -> Generator[tuple[bytes, bytes | None], None, None]:
-        """Yield the rows of a row space with start <= key < end. The caller must close the generator."""
+        """Yield (key, value) for each row in `space` with start <= key < end. The caller must close the generator."""
         layers, bounds = self._layers, (max(start, space.floor), end, is_reversed)
         in_memory = layers.recent, layers.before
         changed = [layer.rows.get(space.id, {}) for layer in in_memory]
@@ -87,7 +91,10 @@ class Rows:
             yield from layers.merged([*scans, written], changed, 0, is_reversed)
 
     def _changed(self, space_id: bytes) -> list[dict[bytes, bytes | None]]:
-        """Return the changed rows of a row space from each set of recent changes in memory, the newest set first."""
+        """Return the changes in memory to one row space (a named group of rows), as one dict for each batch of changes.
+
+        The newest batch comes first. Each dict maps a row's key to its new value, or to None if the row was deleted.
+        """
         layers = self._layers
         return [rows for layer in (layers.recent, layers.before) if (rows := layer.rows.get(space_id))]
 
@@ -148,7 +155,7 @@ class Rows:
             recent.size += OVERHEAD * len(rows)
 
     def _count(self, space_id: bytes, keys: Iterable[bytes]) -> int:
-        """Return how many of these keys have a row."""
+        """Return how many of these keys exist in the row space (named group of rows) with the id `space_id`."""
         count, unknown, layers = 0, set(keys), self._layers
         for layer in (layers.recent, layers.before):
             if rows := layer.rows.get(space_id):

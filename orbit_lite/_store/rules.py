@@ -108,8 +108,9 @@ def _parts_of(author: str) -> StoredSpace:
 
 
 class RecordsState(Layers):
-    """The records of all durable actors: answers look-ups, and applies log entries under the rules of a commit.
+    """Holds the records of all durable actors, answers look-ups, and applies log entries to the records.
 
+    It checks each commit in a log entry, and refuses the commit if, for example, it is based on an outdated version.
     Changes stay in memory until `take_recent` hands them over for writing.
 
     Args:
@@ -127,7 +128,10 @@ class RecordsState(Layers):
         self.indexes = IndexEntries(self)
 
     def take_recent(self) -> Recent:
-        """Return the changes since the last call. The caller must write them to the tables before the next call."""
+        """Return the changes to the records since this method was last called.
+
+        The caller must write these changes to the tables before it calls this method again.
+        """
         self.begin_layer(self.head.index)
         return self.before
 
@@ -179,11 +183,11 @@ class RecordsState(Layers):
         return number <= self.head.last_number if stored is None else stored[1].due_ms > due_ms
 
     def due(self, limit: int, skip: Container[int] = (), until_ms: float = math.inf) -> list[StoredCall]:
-        """Return the scheduled calls that are to be tried next, the earliest first.
+        """Return at most `limit` scheduled calls, in the order of the times of their next attempts.
 
         Args:
             skip: The numbers of calls to leave out.
-            until_ms: The list ends with the first call that is due after this time.
+            until_ms: Of the calls that are due after this time, only the earliest is included.
         """
         for times in (self.before.times, self.recent.times):  # else each scan would pass all calls that have ended
             while times and ((first := self.call(times[0][1])) is None or first[1].at_ms != times[0][0]):
@@ -241,7 +245,7 @@ class RecordsState(Layers):
         return sorted(calls, key=lambda stored: stored[1].number)[:limit]
 
     def names(self, start: str, end: str, limit: int) -> list[str]:
-        """Return the sorted names of up to `limit` actors with a saved state, from `start` up to `end`."""
+        """Return the sorted names of at most `limit` actors that have a saved state, with start <= name < end."""
         recent = {**self.before.records, **self.recent.records}
         changed = {actor: record for actor, record in recent.items() if start <= actor < end}
         found = {*self.tables.names(start, end, limit + len(changed))} - changed.keys()
@@ -332,14 +336,17 @@ class RecordsState(Layers):
         self.rows.write(space.id, {position.to_bytes(4): part})
 
     def _take_parts(self, author: str) -> list[bytes]:
-        """Delete the parts of a large commit that a journal has sent so far, and return them."""
+        """Return the stored parts of a commit that was too large for one log entry, and delete them.
+
+        `author` names the sender of the parts.
+        """
         space = _parts_of(author)
         parts = dict(self.rows.scan(space, b"", None, is_reversed=False))
         self.rows.write(space.id, dict.fromkeys(parts))
         return [part or b"" for part in parts.values()]
 
     def _commit(self, commit: StoredCommit) -> lite.RefusedCommit | None:
-        """Apply all changes of a commit, or return why none of them may be applied."""
+        """Apply all changes of a commit and return None. If the commit must be refused, apply none and return why."""
         changes, transaction, result, begun, nested, _ = commit
         if transaction and (problem := self._problem_with(transaction, begun)):
             return _refused(problem)
@@ -376,7 +383,11 @@ class RecordsState(Layers):
         return None
 
     def _has_answered(self, change: Change) -> bool:
-        """Return whether any call whose result this change would save already has a saved result."""
+        """Return whether this change repeats a call that has already run.
+
+        A change carries the results of the calls that caused it. This checks whether any of those calls already has a
+        saved result.
+        """
         results = [self.result(call, change.stored_actor) for call in (*change.answers, *change.repeated)]
         return any(results)
 
@@ -440,7 +451,7 @@ class RecordsState(Layers):
         self.recent.results[transaction, actor] = self._span, self.head.index, result
 
     def _claim(self, actor: str) -> None:
-        """Begin a new activation of the actor: the index of the current entry becomes its epoch."""
+        """Begin a new activation of the actor. Its epoch (activation number) is the current log entry's index."""
         _, version, state = self.record(actor) or (0, 0, None)
         self.recent.records[actor] = self.head.index, version, state
         self.recent.size += len(state or b"")
@@ -494,7 +505,7 @@ class RecordsState(Layers):
         self.recent.keep(actor, moved)
 
     def _update(self, update: lite.RecordedCallUpdate) -> None:
-        """Note the result of an attempt to make a scheduled call."""
+        """Apply an update to a scheduled call: cancel the call, record that it is done, or move its next attempt."""
         if update.is_cancelled:
             self._drop(update.number)
         elif update.is_done:

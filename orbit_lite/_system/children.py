@@ -65,7 +65,11 @@ class Child:
             os.set_blocking(self.reader.fileno(), False)
 
     def close(self, patience: float = 0.0) -> str:
-        """Wait up to `patience` seconds for the child, kill it and its children, and return its exit status as text."""
+        """End the child process, and return its exit status as text, such as "exit code 0".
+
+        The child gets `patience` seconds to exit by itself. Then any remaining processes are killed: the child, and its
+        own children.
+        """
         with suppress(subprocess.TimeoutExpired):
             self._group.process.wait(patience)
         self.kill()

@@ -137,9 +137,9 @@ if sys.platform == "win32":
         """Change an open file's owner to the owner in a `stat` result. Does nothing on Windows. Raises OSError."""
 
     def give_entry(name: str, folder: int, owner: os.stat_result) -> None:
-        """Change the owner of an entry in an open folder to the owner in a `stat` result. Does nothing on Windows.
+        """Change the owner of the file or folder `name` to the owner in a `stat` result. Does nothing on Windows.
 
-        It follows no link. Raises OSError.
+        `folder` is the descriptor of the parent folder. Symbolic links are not followed. Raises OSError.
         """
 
     def owned_by_root(top: Path) -> Iterator[tuple[Path, str, int]]:

@@ -24,8 +24,8 @@ def close_private(descriptor: int) -> None:
 def _let_go() -> None:
     """In a forked child, redirect the descriptors that `keep_private` has registered to the null device.
 
-    They are not simply closed, because the code that opened them may still close them. By then, their numbers could
-    belong to other files.
+    Closing them here would free their numbers for other files. The code that opened the descriptors may close them
+    later too, and would then close one of those other files by mistake.
     """
     if not _private:
         return

@@ -61,9 +61,9 @@ def set_backlog(server: asyncio.Server, backlog: int) -> None:
 
 
 class ThreadListener:
-    """Accepts connections in a thread, for an `asyncio.Server` that is bound but does not serve.
+    """Accepts connections in a thread, on the sockets of an `asyncio.Server` that has not started serving.
 
-    It has the methods of `asyncio.Server` that we use.
+    It stands in for that server, and offers the methods of `asyncio.Server` that orbit-lite uses.
     """
 
     def __init__(self, server: asyncio.Server, make: Callable[[], asyncio.BaseProtocol], backlog: int) -> None:
@@ -104,7 +104,7 @@ class ThreadListener:
         self._waker.close()
 
     async def wait_closed(self) -> None:
-        """Wait until each accepted connection has its protocol, or is closed."""
+        """Wait until each accepted connection has been attached to its asyncio protocol object, or has been closed."""
         await asyncio.sleep(0)  # for those that the thread has just handed over
         if self._starting:
             await asyncio.wait(self._starting)

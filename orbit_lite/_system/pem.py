@@ -48,7 +48,7 @@ def encrypt_key(pem: bytes, password: bytes, vector: bytes) -> bytes:
 
 
 def _derive(password: bytes, salt: bytes) -> bytes:
-    """Return the AES key, as OpenSSL's EVP_BytesToKey does with one round of MD5."""
+    """Derive an AES key from a password and a salt, as OpenSSL's EVP_BytesToKey does with one round of MD5."""
     first = hashlib.md5(password + salt, usedforsecurity=False).digest()
     return first + hashlib.md5(first + password + salt, usedforsecurity=False).digest()
 

@@ -137,7 +137,7 @@ if sys.platform == "win32":
         threading.Thread(target=_obey_parent, args=(pipe,), name="parent", daemon=True).start()
 
     def restart() -> NoReturn:
-        """Start this program again, from any thread. Nothing is flushed or cleaned up."""
+        """Restart this program at once, without flushing buffers or cleaning up. Any thread may call this."""
         os._exit(_RESTART)
 
     def _run_until_it_ends() -> int:
@@ -205,7 +205,7 @@ def allow_more_files() -> None:
 
 
 def wait_until_stopped(pid: int) -> None:
-    """Wait until a child has obeyed SIGSTOP."""
+    """Wait until the child process `pid` is suspended, after it was sent SIGSTOP."""
     if sys.platform != "win32":
         os.waitpid(pid, os.WUNTRACED)
 
@@ -216,7 +216,7 @@ def cores_for_shards(cgroup: Path) -> int:
 
 
 def usable_cores(cgroup: Path = Path("/sys/fs/cgroup")) -> int:
-    """Return the cores that the CPU affinity and a container's quota allow."""
+    """Return how many CPU cores this process may use, given its CPU affinity and its container's CPU quota."""
     cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
     for names in _QUOTAS:
         with suppress(OSError, ValueError):  # there is no such file, or it says "max"

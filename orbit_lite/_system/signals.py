@@ -86,7 +86,11 @@ def _undone_in_children(number: int, before: Any) -> Iterator[None]:
 if sys.platform != "win32" and hasattr(os, "register_at_fork"):
 
     def _block() -> None:
-        """Block our signals during a fork: the parent may send one before the child has reset its handlers."""
+        """Before a fork, block the signals for which this module has installed handlers.
+
+        The child inherits those handlers. If the parent sent it a signal before it has reset them, a parent's handler
+        would run in the child.
+        """
         if _installed:
             _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [number for number, _, _ in _installed])
 

@@ -21,7 +21,10 @@ _CERTIFICATE: Final = re.compile(rb"-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-
 
 
 def add_missing_roots(context: ssl.SSLContext) -> None:
-    """Trust certifi's CAs if it is installed and the system has none, as with python.org's Python for macOS."""
+    """If the system has no root certificates, load those of the package certifi into the context, if available.
+
+    For example, python.org's Python for macOS finds no root certificates.
+    """
     if not _has_roots():
         with suppress(ImportError):
             context.load_verify_locations(import_module("certifi").where())

@@ -67,10 +67,10 @@ CommitOwn: TypeAlias = Callable[[Change], Awaitable[None]]
 
 
 class _Run:
-    """The coordinator's state for one transaction in progress.
+    """The coordinator's state for one two-phase commit in progress.
 
     Attributes:
-        outcome: The future that the transaction's caller awaits.
+        outcome: Completes when the transaction is decided. The code that began the transaction awaits it.
     """
 
     def __init__(self, begin: Begin, core: Coordinator) -> None:
@@ -160,7 +160,7 @@ class Conductor:
             raise TransactionInDoubt(f"the log did not take the outcome of {begin.transaction} in time") from error
 
     def is_conducting(self, transaction: str) -> bool:
-        """Return whether the transaction is under way here."""
+        """Return whether this node is currently coordinating the transaction with this id."""
         return transaction in self._runs
 
     def take_over(self, begin: Begin) -> bool:
@@ -177,7 +177,10 @@ class Conductor:
         return True
 
     def take(self, message: Vote | Acknowledge) -> None:
-        """Handle a participant's vote or acknowledgement. Raises ClusterError if no transaction here expects it."""
+        """Handle a participant's vote, or its acknowledgement of a commit or an abort.
+
+        Raises ClusterError if this node is not coordinating the transaction, or the participant is not part of it.
+        """
         run = self._runs.get(message.transaction_id.id)
         name = message.participant.addressable_type, str(message.participant.key)
         if run is None or (participant := run.names.get(name)) is None:
@@ -244,7 +247,7 @@ class Conductor:
         return state in FINAL
 
     async def _wait(self, run: _Run, state: StateType) -> None:
-        """Return when the transaction has left the state."""
+        """Wait until the transaction is no longer in `state`. If votes are still missing at the deadline, abort it."""
         try:
             async with asyncio.timeout_at(run.deadline if state is StateType.PREPARING else None):
                 while run.core.state is state:

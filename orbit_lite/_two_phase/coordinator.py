@@ -80,7 +80,7 @@ class Coordinator:
     """
 
     def __init__(self, participants: Iterable[AddressableReference], state: StateType = StateType.PREPARING) -> None:
-        """Start in `state`. At first, no participant counts as having answered."""
+        """Start the state machine in `state`, with an answer still due from every participant."""
         self.participants = frozenset(participants)
         self.state = state
         self.reason = ""
@@ -106,17 +106,17 @@ class Coordinator:
             self._move(Signal.NO)
 
     def drop(self, reason: str) -> None:
-        """End a transaction that could not begin."""
+        """End a transaction before any participant was contacted, because its start could not be written to the log."""
         self.reason = reason
         self._move(Signal.NOT_BEGUN)
 
     def overrule(self, reason: str) -> None:
-        """Switch to the opposite decision, because the log had that decision before ours."""
+        """Switch from committing to aborting, or the reverse, because the log already had the opposite decision."""
         self.reason = reason
         self._move(Signal.OVERRULED)
 
     def acknowledge(self, participant: AddressableReference) -> None:
-        """Count a participant that has carried out the outcome."""
+        """Record that a participant has finished its commit or abort. The transaction ends when all have done so."""
         if self.state in (StateType.COMMITTING, StateType.ABORTING):
             self.unanswered.discard(participant)
             self._check_end()

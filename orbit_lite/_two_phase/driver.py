@@ -228,7 +228,10 @@ class TwoPhaseCommit:
     # ------------------------------------------------------------ starting and stopping
 
     def start(self) -> None:
-        """Start the background search for transactions that dead nodes or earlier incarnations left unfinished."""
+        """Start a background task that searches for abandoned two-phase commits.
+
+        A transaction is abandoned if its coordinator has died or restarted before finishing it.
+        """
         self._tasks.spawn(self._sweep(), "transactions")
 
     async def _sweep(self) -> None:
@@ -247,7 +250,10 @@ class TwoPhaseCommit:
             await asyncio.sleep(SWEEP)
 
     async def close(self) -> None:
-        """Stop. Another node, or this one after a restart, finishes the open transactions."""
+        """Cancel this node's work on two-phase commits.
+
+        Unfinished transactions are completed later, by another node or by this node after a restart.
+        """
         await self._tasks.cancel()
         await self._participants.close()
 

@@ -33,10 +33,10 @@ class Begin:
 
 @dataclass(frozen=True, slots=True)
 class Decide:
-    """The log entry that decides whether a transaction commits or aborts.
+    """The log entry that records whether a two-phase commit ends in a commit or an abort.
 
     Attributes:
-        id: The string `TransactionId.id`, which does not include the coordinator's name.
+        id: The transaction's id as a plain string (`TransactionId.id`), without the name of its coordinator.
     """
 
     id: str
@@ -95,7 +95,7 @@ _ENTRIES: Final[dict[str, type[Entry]]] = {kind.__name__: kind for kind in get_a
 
 
 def encode(entry: Entry) -> bytes:
-    """Return the entry as JSON."""
+    """Encode a log entry about a two-phase commit as JSON."""
     return write_entry(entry, ensure_ascii=False, separators=(",", ":"))
 
 

@@ -45,9 +45,10 @@ _LOOK, _LONGEST_LOOK = 0.05, 1.0
 
 
 class HoldingJournal(Journal):
-    """A journal that delays the activation of an actor while the actor waits for the outcome of a two-phase commit.
+    """A `Journal` (the writer of actors' records) that delays an actor's activation during a two-phase commit.
 
-    The record of such an actor names the transaction. The progress of the transaction is kept in a replicated log.
+    The delay lasts while the actor waits for the transaction's outcome. The actor's record names the transaction, and a
+    replicated log of transactions has its progress.
 
     Args:
         is_in_doubt: Takes the transaction's name. Returns whether the actor is still waiting, according to that log.
@@ -69,7 +70,10 @@ class HoldingJournal(Journal):
         self.refused: set[tuple[AddressableReference, str]] = set()
 
     async def claim(self, actor: AddressableReference) -> Life:
-        """Begin a new activation of the actor, and return its record. Wait while a transaction has prepared it."""
+        """Begin a new activation of the actor, and return its record.
+
+        If the actor has prepared changes for a two-phase commit, first wait until they are committed or aborted.
+        """
         while True:
             claimed = await super().claim(actor)
             prepared = prepared_state(claimed.state)
@@ -85,7 +89,8 @@ class HoldingJournal(Journal):
     async def _wait(self, actor: AddressableReference, claimed: Life, transaction: str) -> None:
         """Wait until the actor no longer awaits the outcome of the two-phase commit `transaction`.
 
-        Also return if the actor's stored record no longer has the version of `claimed`, which was read earlier.
+        `claimed` is the actor's record as the caller has read it. The wait also ends if the stored record has changed
+        since.
         """
         name, pause = actor_to_text(actor), _LOOK
         while self._is_in_doubt(transaction):
@@ -96,7 +101,10 @@ class HoldingJournal(Journal):
             pause = min(2 * pause, _LONGEST_LOOK)
 
     async def release(self, actor: AddressableReference, transaction: str, *, is_commit: bool) -> None:
-        """Commit or abort an actor's prepared changes. Do nothing unless this transaction has prepared the actor."""
+        """Commit or abort the changes that an actor has prepared for the two-phase commit `transaction`.
+
+        Do nothing if the actor has no prepared changes, or if they belong to another transaction.
+        """
         is_released = False
         while not is_released:
             claimed = await super().claim(actor)
@@ -108,9 +116,10 @@ class HoldingJournal(Journal):
     async def _end(
         self, actor: AddressableReference, claimed: Life, prepared: PreparedState, name: str = "", *, is_commit: bool
     ) -> bool:
-        """Commit or abort the changes that an actor has prepared in a two-phase commit, and return True.
+        """Commit or abort the changes that an actor has prepared in a two-phase commit. Return whether that succeeded.
 
-        Return False if the write is refused, because a newer activation of the actor has begun since `claimed`.
+        `claimed` is the actor's record as the caller has read it. If the actor has been activated again since that
+        read, the write is refused, and the result is False.
         """
         try:
             if is_commit:
@@ -144,9 +153,9 @@ class ActorResource:
         self._records = records
 
     async def prepare(self, transaction: str, operations: Sequence[TransactionOperation]) -> None:
-        """Call the actor's method for each operation, and save the effects without making them visible.
+        """Run each operation as a method call on the actor, and save the effects without making them visible.
 
-        The actor then takes no other calls until `commit` or `abort`.
+        Other calls to the actor then wait until `commit` or `abort`.
         """
         steps: Json = [[operation.operation_type, operation.operation_data] for operation in operations]
         try:

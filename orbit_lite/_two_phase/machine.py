@@ -84,12 +84,15 @@ class DecisionMachine:
 
     @property
     def held(self) -> Mapping[Branch, Hold]:
-        """The participants of this cluster that may have voted YES, and wait for the outcome; a live view."""
+        """A live view of this cluster's participants that are waiting for their transaction's outcome.
+
+        Each of them has joined a transaction, and may already have voted to commit.
+        """
         return MappingProxyType(self._held)
 
     @property
     def resolved(self) -> Mapping[str, Resolution]:
-        """What operators have decided, by transaction, the oldest decision first; a live view."""
+        """A live view of operators' manual decisions to commit or abort, by transaction id. The oldest comes first."""
         return MappingProxyType(self._resolved)
 
     def is_in_doubt(self, branch: str) -> bool:
@@ -125,7 +128,10 @@ class DecisionMachine:
         return found
 
     def decision(self, transaction: str) -> Decide | None:
-        """Return the outcome of a transaction that this cluster coordinates, if it is decided and still known."""
+        """Return the decision to commit or abort a transaction that this cluster coordinates.
+
+        Return None if the transaction is undecided or unknown. Ended transactions are forgotten eventually.
+        """
         return self._decided.get(transaction) or self._ended.get(transaction)
 
     def branch(self, transaction: TransactionId, participant: AddressableReference) -> BranchState:
@@ -213,7 +219,10 @@ class DecisionMachine:
         return entry
 
     def _resolve(self, entry: Resolution) -> Resolution:
-        """Record an operator's decision, and return the decision in effect. An earlier decision cannot be reversed."""
+        """Record an operator's decision to commit or abort a transaction, and return that decision.
+
+        If an operator has already decided the opposite, change nothing, and return the earlier decision.
+        """
         earlier = self._resolved.get(entry.id, entry)
         if earlier.is_commit is not entry.is_commit:
             return earlier
@@ -232,11 +241,12 @@ class DecisionMachine:
         return self._begun.setdefault(id, entry)
 
     def _hold(self, entry: Hold, size: int) -> Entry:
-        """Record that a participant joins a transaction, and return the reply to that log entry.
+        """Apply a `Hold`, the log entry by which a participant joins a transaction, and return the reply.
 
         Returns:
-            The participant's first `Hold` entry, without its operations. If the participant has already finished the
-            transaction, a `Close` instead. If too many participants are waiting, a `Refused`.
+            Normally a copy of the `Hold`, without its operations. If the participant has joined before, the copy is of
+            its first `Hold`. The reply is a `Close` if the participant has already finished the transaction, and a
+            `Refused` if too many participants are waiting for outcomes.
         """
         branch = entry.transaction.id, entry.participant
         match self.branch(entry.transaction, entry.participant):
@@ -294,7 +304,7 @@ class DecisionMachine:
         return _written(rows)
 
     def restore(self, data: bytes) -> None:
-        """Replace the state with the snapshot's. Raises ParseError, and changes nothing then."""
+        """Replace the state with the snapshot `data`. If that is invalid, raise ParseError and change nothing."""
         fresh = DecisionMachine(max_open=self._max_open, max_bytes=self._max_bytes, max_finished=self._max_finished)
         try:
             fresh._load(parse_strictly(data))
@@ -326,7 +336,10 @@ class DecisionMachine:
 
 
 def _written(rows: Mapping[str, Sequence[Any]]) -> Iterator[bytes]:
-    """Yield the snapshot's JSON object in pieces, each with a few items of one of the lists in `rows`."""
+    """Encode a snapshot of the state machine as a JSON object, and yield the bytes in small pieces.
+
+    Each list in `rows` becomes an array in that object.
+    """
     yield b'{"format":%d' % _FORMAT
     for name, entries in rows.items():
         yield b',"%s":[' % name.encode()

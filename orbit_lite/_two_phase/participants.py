@@ -115,7 +115,8 @@ class Participants:
     """Carries out coordinators' orders to prepare, commit or abort, for the participants on this node.
 
     Attributes:
-        find: Returns the resource for an actor, or None.
+        find: Takes a participant's actor reference. Returns the `Resource` that prepares, commits and aborts for that
+            participant, or None if there is none.
     """
 
     ledger: Ledger
@@ -134,9 +135,10 @@ class Participants:
     # ------------------------------------------------------------ orders
 
     async def take(self, message: Prepare | Commit | Abort, participant: AddressableReference, sender: NodeId) -> None:
-        """Carry out a coordinator's order, and return when the coordinator has the answer.
+        """Prepare, commit or abort a participant, as a coordinator's message demands.
 
-        Raises OrbitError if the order must be resent.
+        Return once the participant's vote or acknowledgement has been delivered to the coordinator. Raises OrbitError
+        if the coordinator must send its message again.
         """
         task = _Task(message.transaction_id, participant, sender)
         if isinstance(message, Prepare):
@@ -151,9 +153,9 @@ class Participants:
             await self._carry_out(Order.COMMIT if isinstance(message, Commit) else Order.ABORT, task)
 
     async def learn(self, message: StatusResponse, sender: NodeId) -> None:
-        """Commit or abort this cluster's participants, according to a coordinator's answer to a status request.
+        """Commit or abort this cluster's waiting participants, after the coordinator has reported the outcome.
 
-        Raises OrbitError if a participant has failed to do so. The coordinator's answer is then needed again.
+        Raises OrbitError if a participant fails to commit or abort. The coordinator must then report the outcome again.
         """
         if (order := _ORDERS.get(message.state.type)) is None:
             return
@@ -318,7 +320,7 @@ class Participants:
             await self.sender.send_message(target, answer, node=task.sender)
 
     def ask(self, now: float) -> None:
-        """Ask the coordinators for the outcomes that participants have waited too long for.
+        """For each transaction whose participants have waited too long, ask its coordinator for the outcome.
 
         Args:
             now: The event loop's time in seconds.
@@ -334,7 +336,10 @@ class Participants:
                 self.tasks.spawn(self._ask(hold), f"question about {id}")
 
     def tidy(self) -> None:
-        """Forget votes whose transactions have ended, perhaps on another node."""
+        """Forget this node's YES votes for participants that no longer wait for their transaction's outcome.
+
+        Another node may have committed or aborted such a participant.
+        """
         self._ready &= self.ledger.machine.held.keys()
 
     async def _ask(self, hold: Hold) -> None:

@@ -153,7 +153,10 @@ def parsed_size(text: JsonText) -> int:
 
 
 def parse_result(text: JsonText, *, peer: str | None = None, method: str | None = None) -> Json:
-    """Return the value of a result that another node wrote. Raises SerializationError (the call may have run)."""
+    """Parse the JSON text of a call's result, as another node has sent it.
+
+    Raises SerializationError if the text is not JSON. That error says that the call may have run nevertheless.
+    """
     try:
         value: Json = parse_strictly(text)
     except (ValueError, RecursionError) as error:

@@ -111,9 +111,9 @@ class Run:
 
     @property
     def is_earlier(self) -> bool:
-        """Whether the value comes from an earlier save, rather than being about to be saved.
+        """Whether the JSON being loaded was saved in the past, perhaps by an older version of its class.
 
-        Such a value may fit only an earlier version of its class.
+        This is False for new JSON from a caller, even if that JSON is about to be saved.
         """
         return self.is_saved and not self.is_new
 

@@ -294,7 +294,10 @@ class Builder:
         return self.migrating(cls, {field.name: part for field, part in parts}, converter)
 
     def migrating(self, cls: type, parts: dict[str, Converter], converter: Converter) -> Converter:
-        """Extend the converter of a pydantic class, so that its aliases and before-validators apply to saved values."""
+        """Return the converter of a pydantic class, extended to load JSON from older versions of the class.
+
+        The extended converter first passes saved JSON through the class's aliases and `mode="before"` validators.
+        """
         from orbit_lite._values.changes.models import Migration  # noqa: PLC0415  # only programs with pydantic load it
 
         migration = Migration(cls, parts)
@@ -349,7 +352,10 @@ def _with_default(hint: Any, field: Field) -> Any:
 
 
 def _sample(default: _Default) -> Any:
-    """Call a field's default factory and return its value; None if there is no factory, or it needs other fields."""
+    """Call a field's default factory, and return the value that it makes.
+
+    Return None if there is no factory, or if it raises, as when it needs the values of other fields as an argument.
+    """
     with suppress(Exception):
         return None if default is None else default()
     return None

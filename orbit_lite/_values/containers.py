@@ -295,7 +295,7 @@ class _Factories:
         return [written, detach(written)]
 
     def find(self, description: Any, run: Run) -> Any:
-        """Return the factory for a description that `describe` has made."""
+        """Return the `default_factory` for a loaded defaultdict. `description` is the JSON from `describe`."""
         if run.use is not STATE:
             return self.values.cls
         if isinstance(description, list):

@@ -168,7 +168,7 @@ def is_self_contained(factory: Any) -> bool:
 
 
 def names_in(code: CodeType) -> Iterator[str]:
-    """Yield the globals and attributes that code may use."""
+    """Yield the names of the globals and attributes that a code object refers to, also in its nested functions."""
     yield from code.co_names
     for inner in code.co_consts:
         if isinstance(inner, CodeType):

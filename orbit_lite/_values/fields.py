@@ -99,7 +99,7 @@ def _of_attrs(attribute: Any) -> Field:
 
 
 def hooks_of(cls: type) -> Iterator[Callable[..., Any]]:
-    """Yield the user's functions that run when an object of the class is made."""
+    """Yield the user-written functions that run when the class is instantiated, such as `__post_init__`."""
     names = ("__new__", "__init__", "__setattr__", "__post_init__", "__attrs_post_init__", "model_post_init")
     found = [vars(base)[name] for base in cls.__mro__ for name in names if name in vars(base)]
     if (decorators := getattr(cls, "__pydantic_decorators__", None)) is not None:
@@ -153,7 +153,10 @@ def hint_of(annotation: Any, name: str, otherwise: Any = Any, *, include_extras:
 
 
 def _bases(annotation: Any) -> list[tuple[type, dict[Any, Any]]]:
-    """Return the class and its bases in their order, each with the values of its type variables."""
+    """Return a class and its base classes in method resolution order.
+
+    Each class is paired with a dict that maps its type variables to their type arguments.
+    """
     cls = get_origin(annotation) or annotation
     found = {cls: dict(zip(getattr(cls, "__parameters__", ()), get_args(annotation), strict=False))}
     for base in cls.__mro__:

@@ -136,7 +136,10 @@ class Method:
         return replace(self, takes=tuple(takes), result=None if is_plain else result, fitting=set())
 
     def annotation_form(self, name: str, is_lenient: bool) -> Form | None:
-        """Return the `Form` that converts the parameter `name`, or the result if `name` is "return"."""
+        """Return the JSON converter (`Form`) for the parameter `name`, or for the result if `name` is "return".
+
+        Return None if the annotation allows every JSON value.
+        """
         function = inspect.unwrap(self.function)
         try:
             annotation = {name: inspect.get_annotations(self.function).get(name, Any)}
@@ -205,15 +208,15 @@ class Method:
         return stamps if any(stamps) else []
 
     def forms(self, count: int) -> Sequence[tuple[str, Form | None]]:
-        """Return the parameter's name and converter (`Form`) for each of `count` positional arguments."""
+        """Return a pair (parameter name, converter) for each argument of a call with `count` positional arguments."""
         if not self.takes:
             return [("", None)] * count
         return self.takes[:count] + self.takes[-1:] * (count - len(self.takes))
 
     def write_result(self, result: object, give: Callable[[object, str], _Result]) -> _Result:
-        """Convert the method's result to a JSON value, pass it to the function `give`, and return `give`'s result.
+        """Convert the method's result to a JSON value, and return `give(value, "the result")`.
 
-        `give` also gets "the result", as the value's name for error messages.
+        The second argument is the name by which `give` should refer to the value in error messages.
 
         Raises:
             InvocationFailed: The result cannot be written as JSON.

@@ -41,7 +41,10 @@ def of_model(cls: Any, builder: Builder) -> Converter:
 
 
 def refers_to(annotation: Any, cls: Any) -> bool:
-    """Return whether the annotation is pydantic's placeholder for a generic model's reference to itself, `cls`."""
+    """Return whether an annotation in the generic pydantic model `cls` refers to `cls` itself.
+
+    pydantic replaces such a self-reference by a placeholder, and this function recognizes that placeholder.
+    """
     origin = getattr(cls, "__pydantic_generic_metadata__", {}).get("origin")
     return origin is not None and getattr(annotation, "type_ref", "").partition("[")[0].endswith(f":{id(origin)}")
 
@@ -205,12 +208,13 @@ class _Model:
     def _despite(
         self, error: Exception, taken: dict[Any, Any], given: dict[str, Any], unset: set[str], run: Run
     ) -> Any:
-        """Create the model despite pydantic's validation `error`, if the saved fields merely predate the current class.
+        """Create a pydantic model from saved fields although their validation has failed with `error`.
 
-        For example, the class may have gained a constraint, or lost a field, since the value was saved.
+        This is allowed if the class has changed since the fields were saved, in a way that explains the error. For
+        example, the class may have gained a constraint, or lost a field.
 
         Raises:
-            Misfit: The error cannot be explained by such a change of the class.
+            Misfit: No such change of the class explains the error.
         """
         forbidden = {problem["loc"] for problem in problems_in(error) if problem["type"] == "extra_forbidden"}
         allowed = {key: item for key, item in taken.items() if (key,) not in forbidden}

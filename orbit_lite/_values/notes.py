@@ -44,7 +44,10 @@ _NOTED: dict[type, type] = {int: _Int, float: _Float, str: _Text, list: _List, d
 
 
 def noted(value: Any, note: _Note, run: Run) -> Any:
-    """Attach a note, such as a time zone, to a JSON value, and return the value that carries it."""
+    """Return a JSON value with a note attached. A note is a detail that JSON cannot express, such as a time zone.
+
+    A builtin such as `str` cannot have attributes, so it is first converted to a subclass.
+    """
     run.has_notes = True
     if type(value) in _NOTED:
         value = _NOTED[type(value)](value)

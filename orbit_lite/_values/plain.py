@@ -152,12 +152,15 @@ def plain_of(annotation: object, within: tuple[Named, ...] = ()) -> Plain | None
 
 
 def constraints_of(annotation: object) -> list[Constraints]:
-    """Return the `Constraints` at the top level of an annotation that `hints.prepared` has normalized."""
+    """Return the constraints in the metadata of an `Annotated` type, without those of nested types.
+
+    The annotation must already have been normalized by `hints.prepared`.
+    """
     return [remark for remark in getattr(annotation, "__metadata__", ()) if isinstance(remark, Constraints)]
 
 
 def _is_json(annotation: object) -> bool:
-    """Return whether the annotation is the forward reference that `typing` leaves in the recursive alias Json."""
+    """Return whether the annotation is the quoted name "Json", by which the type alias `Json` refers to itself."""
     return isinstance(annotation, ForwardRef) and annotation.__forward_arg__ in ("Json", Json)
 
 

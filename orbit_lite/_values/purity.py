@@ -53,7 +53,10 @@ _TRUSTED = sys.stdlib_module_names - {"types"} | {"pydantic"}
 
 @lru_cache(1024)
 def is_pure(function: Any, classes: frozenset[type]) -> bool:
-    """Return whether a method with JSON arguments certainly cannot change a state that consists of these classes."""
+    """Return True if an actor method's bytecode proves that the method cannot change the actor's state.
+
+    `classes` are the classes of all objects in the state. The method's arguments are assumed to be JSON values.
+    """
     if not IS_KNOWN_PYTHON:  # it may have more instructions that write
         return False
     if type(function) is not FunctionType or function.__closure__ or not function.__code__.co_argcount:

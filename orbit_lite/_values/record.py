@@ -34,7 +34,10 @@ _STAMPED = re.compile(_FIRST_NAME.pattern + rb'"\$([\w-]+)",(?=\1)')
 
 
 def pack(fields: dict[str, Any], upgrades: int, run: Run) -> bytes:
-    """Encode a state's JSON fields, with their notes and the number of upgrades, as the bytes to save.
+    """Encode the JSON fields of an actor's state as the bytes to save.
+
+    The bytes also record details that JSON lacks, such as time zones. And they record `upgrades`, the number of upgrade
+    functions that have been applied to the state.
 
     Raises:
         Misfit: A field has a reserved name, or a value that JSON cannot carry.

@@ -45,7 +45,7 @@ class Snapshot:
         self.classes: frozenset[type] = frozenset()
 
     def matches(self, value: object) -> bool:
-        """Return whether the value is the same object, and nothing in it has changed."""
+        """Return whether this snapshot was taken of the very object `value`, and the object is unchanged since."""
         try:
             return (
                 value is self._root
@@ -56,7 +56,9 @@ class Snapshot:
             return False
 
     def _add(self, cls: type, objects: list[Any]) -> Iterator[list[Any]]:
-        """Add objects of one class to the snapshot, and yield their parts in columns, such as one field of all objects.
+        """Add objects of one class to the snapshot, and yield lists of the values that are nested in them.
+
+        For example, one list has the value of the same field from each of the objects.
 
         Raises:
             TypeError: Snapshots do not support the class.

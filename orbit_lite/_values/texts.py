@@ -22,7 +22,7 @@ _DURATION = re.compile(r"(-?)([0-9]{1,14})(?:\.([0-9]{1,6}))?s")
 
 
 def _dump_duration(value: timedelta) -> str:
-    """Write seconds, as protobuf does: "1.5s"."""
+    """Format a timedelta in seconds, as protobuf's JSON does: "1.5s"."""
     sign, value = ("-", -value) if value < timedelta() else ("", value)
     seconds = value.days * 86_400 + value.seconds
     return f"{sign}{seconds}.{value.microseconds:06}".rstrip("0").rstrip(".") + "s"

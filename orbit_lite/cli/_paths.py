@@ -104,7 +104,8 @@ def writing(file: Path) -> Iterator[IO[bytes]]:
 def opened(file: Path) -> IO[bytes]:
     """Open stdin or a file for unbuffered binary reading.
 
-    A buffered reader has a lock. A thread that reads from a pipe would hold that lock for as long as no data arrives.
+    There is no buffer because a buffered reader has a lock. A thread that waits for data from an idle pipe would hold
+    that lock indefinitely.
     """
     if file == STANDARD and is_terminal(sys.stdin):
         raise ParseError("stdin is a terminal: name a file, or pipe one in")
@@ -127,7 +128,10 @@ def text_in(file: Path) -> str:
 
 @contextmanager
 def seekable(file: Path) -> Iterator[Path]:
-    """Yield the path of a seekable file with this input: the path itself, or a temporary copy of a stream."""
+    """Yield a path at which the content of `file` can be read with seeking.
+
+    For a regular file, that is `file` itself. For stdin or a pipe, it is a temporary copy.
+    """
     if not is_stream(file):
         yield file
         return

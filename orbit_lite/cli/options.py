@@ -91,7 +91,7 @@ def key_kind_option(function: _Function) -> _Function:
 
 
 def actor_of(actor_type: str, key: str, key_kind: str) -> AddressableReference:
-    """Return the actor that the arguments TYPE and KEY name. A type without keys has the KEY "-"."""
+    """Build an actor reference from the command-line arguments TYPE and KEY. For a type without keys, KEY is "-"."""
     from orbit_lite.model import AddressableReference, Key, KeyKind
 
     if ":" in actor_type:

@@ -46,7 +46,10 @@ class Place:
 
     @property
     def credentials(self) -> ClusterCredentials | None:
-        """The credentials for the node. Raises ConfigurationError, IoError."""
+        """The credentials with which to call the node, from the cluster file; None if there is no such file.
+
+        Raises ConfigurationError or IoError.
+        """
         if self.file is None:
             return None
         from orbit_lite.security.clusters import credentials_of
@@ -133,7 +136,7 @@ def place_of(endpoint: str) -> Place:
     """Return the address and credentials of the node that the current command calls.
 
     Args:
-        endpoint: the value of --endpoint, or the address of a further member.
+        endpoint: the value of --endpoint. A command that calls several members passes each member's address in turn.
 
     Raises:
         ParseError, ConfigurationError: the endpoint or the cluster file is invalid.

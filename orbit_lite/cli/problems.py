@@ -91,7 +91,7 @@ def _hint(error: OrbitError) -> str:
 
 
 def _explained(orb_code: str) -> str:
-    """Return how to fix an error, and where to read more."""
+    """Return advice on how to fix the error with this code, and where to read more; "" for an unknown code."""
     from orbit_lite.telemetry.codes import CODES, without_links
 
     if (known := CODES.get(orb_code)) is None:
@@ -130,7 +130,7 @@ class Problem:
 
     @classmethod
     def of(cls, error: OrbitError, *, hint: str | None = None) -> Problem:
-        """Return the problem for an error of the library.
+        """Convert an error of the library to the `Problem` that the user is shown.
 
         Args:
             hint: replaces the usual hint for this kind of error.
@@ -151,7 +151,7 @@ class Problem:
 
     @classmethod
     def of_usage(cls, error: click.ClickException) -> Problem:
-        """Return the problem for a wrong option or argument."""
+        """Convert click's error about a wrong option or argument to the `Problem` that the user is shown."""
         context = getattr(error, "ctx", None)
         hint = f"`{context.command_path} --help` explains its use" if context is not None else ""
         status = USED_WRONGLY if isinstance(error, click.UsageError) else FAILED

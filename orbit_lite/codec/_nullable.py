@@ -47,7 +47,7 @@ class NullableMessage(Message):
         return is_sent(self._orbit_fields[name], raw_state(self).get(name))
 
     def _orbit_sent(self) -> dict[str, Any]:
-        """Return the values of the fields that are sent, in the order of their numbers."""
+        """Return a dict of the fields that encoding this message would write, in the order of their numbers."""
         state = raw_state(self)
         fields = (field for name, field in self._orbit_fields.items() if name in state)
         return {field.name: state[field.name] for field in fields if is_sent(field, state[field.name])}

@@ -76,7 +76,7 @@ class SymbolNotFound(DescriptorError):
 
 @dataclass(frozen=True, slots=True)
 class Rules:
-    """Defaults that a file's syntax or edition sets for its fields."""
+    """The default behaviour of the fields in a .proto file, such as packing. The file's syntax or edition sets it."""
 
     explicit: bool  # singular scalars have presence
     packed: bool
@@ -85,7 +85,10 @@ class Rules:
     utf8: bool = True  # strings are checked
 
     def of(self, features: Any) -> Rules:
-        """Return these field defaults, overridden by an edition's FeatureSet. With None, return them unchanged."""
+        """Return a copy of these rules with the overrides from `features`, a FeatureSet of protobuf editions.
+
+        If `features` is None, return the rules unchanged.
+        """
         if features is None:
             return self
         changes = {}
@@ -96,7 +99,7 @@ class Rules:
 
 
 def rules_of(file: pb.FileDescriptorProto) -> Rules:
-    """Return the rules of a file's syntax or edition."""
+    """Return the default behaviour of a .proto file's fields, such as packing, according to its syntax or edition."""
     syntax = get(file, "syntax", "") or "proto2"
     proto2 = syntax == "proto2"
     return Rules(explicit=syntax != "proto3", packed=not proto2, closed=proto2, utf8=not proto2).of(features_of(file))
@@ -145,7 +148,10 @@ def is_required(field: pb.FieldDescriptorProto) -> bool:
 
 
 def is_group(rules: Rules, field: pb.FieldDescriptorProto) -> bool:
-    """Return whether a message field is encoded as a group, between a start tag and an end tag. Not for map fields."""
+    """Return whether a message field is encoded as a group, between a start tag and an end tag.
+
+    Do not call this function for a map field.
+    """
     return kind_of(field) == "group" or (kind_of(field) == "message" and rules.of(features_of(field)).delimited)
 
 
@@ -219,7 +225,7 @@ def _checked_enum(scope: str, enum: pb.EnumDescriptorProto) -> tuple[str, pb.Enu
 
 
 def _check_fields(name: str, message: pb.DescriptorProto) -> None:
-    """Raise DescriptorError unless names and numbers are distinct and allowed, and all types are known."""
+    """Raise DescriptorError if a message's field has a duplicate or invalid name or number, or an unknown type."""
     oneofs = [_checked(oneof) for oneof in get(message, "oneof_decl", ())]
     names, numbers = set(), set()
     if len(fields := get(message, "field", ())) > _MOST_FIELDS:

@@ -114,11 +114,11 @@ if end > 256 and end - pos <= 256 and type(buf) is bytes:
 
 
 def decoder_source(plan: MessagePlan) -> tuple[str, dict[str, object]]:
-    """Return the source of `decode(buf, pos, end, depth, m=None)` and the values of its free names.
+    """Return the source of a message's decoder `decode(buf, pos, end, depth, m=None)`, and the globals that it needs.
 
-    The caller must replace each FieldPlan among the values by a function that reads one value of that field, or one
-    entry of that map. Such a function takes the arguments of `decode`, with the field's earlier value as `m`. The
-    function for a map entry takes no `m`.
+    Some of the globals are FieldPlan objects, which are only placeholders. The caller must replace each by a function
+    that reads one value of that field. The function takes the same arguments as `decode`, and gets the field's previous
+    value as `m`. For a map field, the function reads one entry, and takes no `m`.
     """
     names = _COMMON | {
         "blank": dict(plan.blank),
@@ -184,9 +184,10 @@ def _grouped(tests: Sequence[tuple[int, str]]) -> list[str]:
 
 
 def _start(plan: MessagePlan) -> str:
-    """Return the decoder's first lines, which create the message `m` or prepare it for merging.
+    """Return the first lines of a generated decoder's source code.
 
-    These lines return early if there are no bytes to read.
+    They create the message `m`, or prepare an existing message for merging. They return early if there are no bytes to
+    read.
     """
     new = []
     if not plan.lean:
@@ -204,12 +205,18 @@ def _start(plan: MessagePlan) -> str:
 
 
 def _place(i: int, plan: MessagePlan) -> str:
-    """Return the expression to which the decoder assigns field `i`: an attribute, or an entry of the `__dict__`."""
+    """Return the source code of the target to which a generated decoder assigns field `i`.
+
+    The target is an attribute of the message, or an entry of the message's `__dict__`.
+    """
     return f"m.attr{i}" if plan.hookless else f"d[n{i}]"
 
 
 def _has(i: int, plan: MessagePlan) -> str:
-    """Return an expression that tests whether a new message has received field `i`, which must have presence."""
+    """Return the source of a test whether the decoder has set field `i` in a message that it has just created.
+
+    The field must have explicit presence.
+    """
     if plan.hookless:
         return f"m.attr{i} is not None"
     return f"n{i} in d" if plan.lean else f"d[n{i}] is not None and d[n{i}] is not unset"

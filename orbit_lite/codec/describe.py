@@ -70,7 +70,10 @@ def _message(scope: str, message: pb.DescriptorProto, rules: Rules) -> str:
 def _fields(
     scope: str, message: pb.DescriptorProto, rules: Rules, entries: dict[str, pb.DescriptorProto]
 ) -> Iterator[str]:
-    """Yield one line per field, and each oneof as a block where its first member stands."""
+    """Yield the declarations of a message's fields in .proto syntax.
+
+    The members of a oneof are yielded together as one block, at the position of the first member.
+    """
     fields = get(message, "field", ())
     oneofs = get(message, "oneof_decl", ())
     printed = set()

@@ -133,7 +133,11 @@ class ServiceDescriptor:
 
 @dataclass(frozen=True, slots=True)
 class Symbol:
-    """A message, enum, service or method in a pool: its descriptor, its file, and that file's defaults for fields."""
+    """A message, enum, service or method that a .proto file in a `DescriptorPool` declares.
+
+    Attributes:
+        rules: the default behaviour of fields in that file, such as packing.
+    """
 
     descriptor: Any
     file: ProtoFile
@@ -152,7 +156,11 @@ class DynamicMessage(betterproto.Message):
 
     @classmethod
     def _type_hints(cls) -> dict[str, Any]:
-        """Return the types of the fields. betterproto calls this on first use, so a message may refer to itself."""
+        """Return the type annotations of the message's fields.
+
+        betterproto calls this only at the first use of the class. The class exists by then, so a field's type can be
+        the class itself.
+        """
         return cls._hints()
 
 

@@ -218,7 +218,10 @@ def _items(i: int, field: FieldPlan, names: Names) -> str:
 
 
 def _entry(i: int, field: FieldPlan, names: Names) -> str:
-    """Return code that writes the entry `k`, `v` of a map: always both fields, as in protobuf's own runtimes."""
+    """Return the source code that encodes one map entry, from the variables `k` (the key) and `v` (the value).
+
+    As in protobuf's own runtimes, both are written even if they have default values.
+    """
     key = SCALARS[field.key or ""]
     scalar = SCALARS.get(field.kind)
     names[f"key_tag{i}"] = varint(tag_of(1, key.wire_type))

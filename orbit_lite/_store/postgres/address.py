@@ -204,14 +204,17 @@ def _parameters(url: str) -> dict[str, str]:
 
 
 def _split(text: str) -> tuple[str, str]:
-    """Return host and port of HOST:PORT. Both may be empty."""
+    """Split the text HOST:PORT into (host, port). A missing part is returned as an empty string."""
     if (match := _HOST.fullmatch(text)) is None:
         raise ValueError("a URL whose hosts are HOST or HOST:PORT, with commas between them")
     return match[1] or match[2], match[3] or ""
 
 
 def _hosts(names: str, addresses: tuple[str, ...], ports: str, default_ports: str) -> tuple[tuple[str, int], ...]:
-    """Pair the lists of hosts and ports. A single port applies to all hosts."""
+    """Combine libpq's comma-separated lists of hosts and of ports into (host, port) pairs.
+
+    If only one port is given, it applies to all hosts.
+    """
     listed = names.split(",") if names or not addresses else addresses
     if addresses and len(addresses) != len(listed):
         raise ValueError("a URL with one hostaddr for each host")
@@ -231,7 +234,10 @@ def _hosts(names: str, addresses: tuple[str, ...], ports: str, default_ports: st
 
 
 def _methods(text: str) -> tuple[str, ...]:
-    """Return the methods that `require_auth` allows: those that it lists, or all that it does not exclude."""
+    """Parse libpq's parameter `require_auth`, and return the authentication methods that it allows.
+
+    The text lists either the allowed methods, or the forbidden methods with a "!" before each name.
+    """
     listed = text.split(",") if text else []
     if set(listed) <= {f"!{method}" for method in _METHODS}:
         return tuple(method for method in _METHODS if f"!{method}" not in listed)

@@ -16,10 +16,10 @@ WRITES_PER_ROW: Final = 64
 
 @dataclass(slots=True)
 class Author:
-    """Chooses the row of the table `journals` in which a node records its latest log entry, to detect duplicates.
+    """Chooses the row of the table `journals` in which a node records the number of its latest log entry.
 
-    A node's journal (its writer of log entries) gives its entries consecutive sequence numbers. The fields `first`,
-    `sent` and `written` each hold such a number.
+    A node numbers its log entries consecutively. From the recorded number, the database can recognize an entry that is
+    sent twice. The fields `first`, `sent` and `written` each hold the number of an entry.
     """
 
     #: The first entry of the present row.
@@ -32,10 +32,11 @@ class Author:
     def name_for(self, journal: str, number: int) -> str:
         """Return the name of the row in the table `journals` that records the log entry with this sequence number.
 
-        A node records many entries in the same row, and then switches to a new row. It does not switch until its last
-        entry is known to be written, because an unconfirmed entry may still be on its way to the database. The
-        database must refuse such an entry if it arrives after a later entry. It can detect that only if both entries
-        use the same row.
+        A node records many entries in the same row, and then switches to a new row. It switches only when its last
+        entry is known to be written.
+
+        The reason is that an unconfirmed entry may still be on its way, and reach the database after a later entry.
+        The database must then refuse the older entry. It notices the wrong order only if both entries use the same row.
         """
         if number > self.sent:
             if self.written == self.sent and number - self.first >= WRITES_PER_ROW:

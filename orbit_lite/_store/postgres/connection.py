@@ -147,9 +147,10 @@ class Connection:
         return rows
 
     def begin_snapshot(self) -> Callable[..., list[Any]]:
-        """Begin a read-only transaction that sees one moment until `close`, and return a blocking function to query it.
+        """Begin a read-only transaction, and return a blocking function that runs SQL queries in it.
 
-        Both raise as `run` does.
+        All queries see the same state of the database. The transaction lasts until `close`. This method and the
+        returned function raise the same errors as `run`.
         """
         driver = self._connect()
         try:
@@ -235,7 +236,10 @@ class Connection:
         raise StateUnavailable(f"the database at {self.address} has not ended this node's last session yet")
 
     def _connect(self) -> Driver:
-        """Connect to the first host of the wanted kind. For a node, that is a server which accepts writes."""
+        """Try the database's hosts in turn, and return a session with the first suitable server.
+
+        `address.writable` says whether a primary or a standby is suitable. A node needs a primary, because it writes.
+        """
         if self.failure is not None and (self._is_closed or time.monotonic() < self._next_dial):
             raise type(self.failure)(self.failure.message)
         problems: list[OrbitError] = []

@@ -48,7 +48,10 @@ def read_password(address: Address, host: str, port: int) -> bytes:
 
 
 def tls_context(address: Address) -> ssl.SSLContext:
-    """Return the context for a connection with TLS. Raises OSError, ValueError."""
+    """Build the TLS context for connecting to PostgreSQL, from the address's `ssl…` parameters.
+
+    Raises OSError or ValueError.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = address.sslmode == "verify-full"
     if address.sslrootcert not in ("", "system"):

@@ -95,7 +95,7 @@ class Database:
         self._snapshot_turn = threading.BoundedSemaphore(2)  # a long export leaves room for a short one
 
     def connect(self, timeout: float) -> Connection:
-        """Return another connection, which the caller closes."""
+        """Return a new, separate connection to the same database and schema. The caller must close it."""
         return Connection(self._address, self._schema, self._check, timeout, self._note)
 
     @contextmanager
@@ -171,7 +171,10 @@ class Database:
         self.version = version
 
     async def upgrade(self) -> None:
-        """Add the tables for rows and indexes, which locks older releases out. Raises OrbitError."""
+        """Upgrade the database schema by adding the tables for actors' rows and indexes. Raises OrbitError.
+
+        Older releases of orbit-lite cannot use the schema afterwards.
+        """
         if self._refused_upgrade is not None and time.monotonic() < self._refused_upgrade[0]:
             raise type(self._refused_upgrade[1])(self._refused_upgrade[1].message)
         try:
@@ -278,7 +281,7 @@ class Database:
             number, *_, at_ms, _actor, _body = rows[-1]
 
     async def _get(self, query: str, keys: list[Any], found: _Found) -> None:
-        """Run a query for these keys, and add each key's rows to `found`."""
+        """Run a SQL query that looks up `keys`, and append each resulting row to `found[query, key]`."""
         while keys:
             rows, is_cut = await self._read(query, {"keys": keys}, len(keys), LARGE_COLUMNS.get(query))
             for key, *row in rows:

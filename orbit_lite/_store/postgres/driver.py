@@ -111,10 +111,11 @@ def server_error(error: Exception) -> tuple[str, str] | None:
 
 
 class _Statement:
-    """A SQL statement with `:name` for its parameters.
+    """A SQL statement whose parameters are written with a colon, as in `:limit`.
 
     Attributes:
-        is_prepared: Whether the server has prepared it under `name`, as far as the client knows.
+        is_prepared: Whether the server has it as a prepared statement, as far as the client knows. The prepared
+            statement's name is the attribute `name`.
     """
 
     def __init__(self, text: str) -> None:
@@ -188,7 +189,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         return Backend(server.start, pid, seen) if is_own else None
 
     def terminate(self, backend: Backend) -> bool:
-        """Ask the server to end an earlier session. Return whether it still existed, as far as our role can see."""
+        """Ask the server to end the earlier session `backend`, and return whether that session still existed.
+
+        A session that this database user is not permitted to see counts as ended.
+        """
         try:
             return bool(self.transact(_TERMINATE, {"pid": backend.pid, "seen": backend.seen})[1])
         except native.DatabaseError:
@@ -196,7 +200,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
 
     @property
     def cancel_request(self) -> bytes:
-        """The message that cancels this session's statement. It needs a socket of its own, but no login."""
+        """PostgreSQL's CancelRequest message, which cancels this session's running statement.
+
+        Send it over a new socket, without logging in.
+        """
         return _message(b"", _CANCEL_CODE, self._backend_key_data or bytes(8))
 
     def begin_snapshot(self) -> None:
@@ -277,9 +284,10 @@ class Driver(native.Connection):  # type: ignore[misc]  # it has no types
         self._sock.flush()
 
     def close(self) -> None:
-        """Close the session and the socket's file object.
+        """Close the PostgreSQL session, and also the file object that wraps its socket.
 
-        Otherwise PyPy keeps a descriptor of each failed login until it collects garbage.
+        The file object is closed explicitly for PyPy. There, each failed login would otherwise keep a descriptor open
+        until the next garbage collection.
         """
         if (file := self._sock) is None:
             return

@@ -163,9 +163,9 @@ def rows_of(recent: Recent, index: int, span: int, call_entries: Mapping[int, in
 def _stale(state: RecordsState, entry: Entry, reply: bytes, loaded: Container[bytes]) -> Iterator[tuple[str, int]]:
     """Yield (actor, epoch) for each activation whose state in memory turns out to differ from the stored state.
 
-    This examines the transactions of `entry` that `reply` lists as refused. It looks for changes that have the actor's
-    current epoch, but are based on another version than the stored version. That happens when a failover of the
-    database has lost writes.
+    `reply` is the store's reply to the log entry `entry`, and lists the refused transactions. This function examines
+    the changes in those transactions. A change reveals a difference if it has the actor's current epoch, but is not
+    based on the stored version. That happens when a failover of the database has lost writes.
     """
 
     def differs(change: Change) -> bool:
@@ -205,9 +205,9 @@ def _replacement(table: Table, stored: Row, row: Row) -> tuple[Verb, Row]:
 def _expected(change: Change, seen: SeenRecords) -> Seen | None:
     """Guess the stored record that a change will update, to avoid a database read. Return None if it must be read.
 
-    If the actor has rows, guess only if the cache `seen` has exactly the version on which the change is based.
-    Otherwise the commit of that version may still be in flight. This node counts the actor's rows before it writes the
-    change, and that count could miss the rows of a commit in flight.
+    If the actor has rows, guess only if the cache `seen` has exactly the version on which the change is based. If the
+    cache lacks that version, the commit of that version may not have reached the database yet. A guess would then be
+    unsafe: this node counts the actor's rows before it writes the change, and could miss the rows of that commit.
     """
     if not change.read or (seen.is_plain(change.stored_actor) and not change.stored_keys and not change.spaces):
         return _PLAIN_RECORD
@@ -271,8 +271,8 @@ class Excerpt:
     def state(self) -> RecordsState:
         """Return a `RecordsState` that reads the rows in this excerpt, and clear the set of `missing` rows.
 
-        The caller must keep this excerpt and the returned object in variables for as long as it uses that object.
-        Their internal references are weak, so either could otherwise be garbage-collected too early.
+        While the caller uses the state, it must hold references to both the state and this excerpt. The state refers
+        to the excerpt only weakly, and the state's helper objects refer to the state only weakly.
         """
         self.missing = set()
         head = Head(index=_LAST, now_ms=self.now_ms, last_number=_LAST, parked=_LAST)
@@ -388,9 +388,10 @@ class Excerpt:
         return reply, {step: sorted(rows, key=itemgetter(0)) for step, rows in writes.items()}
 
     def _ask_for_whole_commits(self, entry: Entry) -> None:
-        """If any record that a commit needs is not loaded yet, add all of the commit's unloaded records to `missing`.
+        """Extend `missing`, the set of rows to load next, so that all actor records of a commit are loaded together.
 
-        The commit's checks stop at the first missing record, so the records would otherwise be loaded one at a time.
+        The validation of a commit stops at the first record that is not loaded, and adds only that record to `missing`.
+        Without this method, the records would therefore be loaded one at a time.
         """
         for commit in entry.commits:
             lookups = {(_BY_ID[self._records], key_of(change.stored_actor)) for change in commit.changes}
@@ -535,10 +536,10 @@ class Excerpt:
         return self._actors(scan_of_key(index, key), scan_of_key(reservations_of(index), key))
 
     def lacking(self, prefix: str, names: Collection[str]) -> list[str]:
-        """Return the stored actors of a type that are not yet listed in all of the indexes `names`.
+        """Return the stored actors of a type that are missing from at least one of the indexes `names`.
 
-        A long list may be truncated. Even then it has more actors than the current log entry changes. So the caller
-        still sees at least one actor that is missing from an index after the entry.
+        A long list may be truncated, but it stays longer than the number of actors that the current log entry changes.
+        So even if the entry adds all of its actors to the indexes, the list still shows that some actor is missing.
 
         Args:
             prefix: The actor type, followed by a colon.

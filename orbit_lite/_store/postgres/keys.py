@@ -20,7 +20,7 @@ DIGEST: Final = 16
 
 @lru_cache(1024)
 def digest(name: str) -> bytes:
-    """Return the 16-byte hash that stands for an index's name, or for a set of such names, in the ids of rows."""
+    """Hash an index's name, or a JSON list of such names, to 16 bytes. The hash becomes part of the ids of rows."""
     return hashlib.sha256(name.encode(errors="surrogatepass")).digest()[:DIGEST]
 
 
@@ -54,11 +54,12 @@ def digests(names: Iterable[str]) -> bytes:
 def stored_entries(actor: str, packed: bytes | None) -> set[tuple[str, bytes]]:
     """Return an actor's index entries as PostgreSQL stores them, each as (stored name of the index, key).
 
-    One of the entries is the actor's signature: its key lists the indexes in which the actor appears.
+    One extra entry, the signature, lists the indexes in which the actor appears. In PostgreSQL, an empty signature
+    must always mean that the actor's record has no index keys at all.
 
-    The result equals that of `entries_of`, except for an actor whose keys are all merely reserved by an unfinished
-    two-phase commit. `entries_of` gives that actor an empty signature, whereas this function lists a dummy index.
-    So in PostgreSQL an empty signature always means that the actor's record has no index keys at all.
+    That rule causes the only difference from `entries_of`. An actor may have only keys that are reserved for an
+    unfinished two-phase commit. `entries_of` gives such an actor an empty signature, whereas this function puts a dummy
+    index into the signature.
 
     Args:
         packed: The actor's index keys, as they are encoded in its record.

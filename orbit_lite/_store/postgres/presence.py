@@ -79,12 +79,12 @@ LEAVE: Final = "DELETE FROM $schema.journals WHERE id = :row_id"
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """What a node tells the other nodes that use its schema.
+    """A node's description of itself, for the other nodes that use the same database schema.
 
     Attributes:
-        name: Its id and its address.
-        group: The id of its Raft group; empty if it has none.
-        schedules: The workflows that it starts by a schedule.
+        name: The node's id and address.
+        group: The id of the node's Raft group; empty if it has none.
+        schedules: The workflows that the node starts on a schedule.
     """
 
     name: str
@@ -134,11 +134,11 @@ def executor_of(entry: int) -> int:
 def next_entry(earlier: int, owner: int, *, is_recovery: bool) -> int:
     """Return the new value for the column `entry` of a scheduled call that is being written.
 
-    The value encodes `owner`, `is_recovery`, and a counter that advances with each write.
+    The value packs three things into one integer: `owner`, `is_recovery`, and a counter of the call's writes.
 
     Args:
         earlier: The present value of the column, or 0 for a new call.
-        owner: The number of the node that owns the call.
+        owner: The number of a node. If several clusters share the database, only that node's cluster makes the call.
         is_recovery: Whether the call's purpose is to restart a workflow run after a crash.
     """
     line = 2 * owner + is_recovery

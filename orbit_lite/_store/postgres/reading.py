@@ -82,7 +82,7 @@ class RowRead:
 
 
 class ActorRead:
-    """One read of saved actors: by their names, by an index, or by their type."""
+    """One database query for saved actors. It finds them by their names, by an index, or by their type."""
 
     def __init__(self, question: GetActors | ScanIndex | ScanActors) -> None:
         self._question = question
@@ -96,7 +96,10 @@ class ActorRead:
         return (Scan("records", tuple(ranges), with_state=True),)
 
     def page(self, found: Iterator[list[Hit]]) -> ActorPage:
-        """Build a page of actors from the database's results for the scans that the method `scans` has returned."""
+        """Build a page of actors from the database's results.
+
+        The caller must first run the range scans from the method `scans`, and pass their results as `found`.
+        """
         question, hits = self._question, next(found)
         if not isinstance(question, GetActors):
             actors = [_saved(hit, question.with_records, question.with_keys) for hit in hits]
@@ -153,9 +156,10 @@ def _has_more(hits: Sequence[Hit]) -> bool:
 
 
 def _by_range(hits: Sequence[Hit], asked: int) -> list[Hit | None]:
-    """Match the results of a scan for single ids to those ids, by position. An id that was not found gets None.
+    """Return a list with one item for each id that a scan has looked up: the id's hit, or None if it has none.
 
-    If the scan has stopped early at its size limit, the returned list ends with the last id that was found.
+    The items are in the order of the requested ids. If the scan has stopped early at its size limit, the list ends with
+    the last hit.
 
     Args:
         asked: How many ids the scan has looked up.

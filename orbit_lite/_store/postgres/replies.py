@@ -15,10 +15,10 @@ _PER_ROW: Final = 100
 
 
 class Reply(NamedTuple):
-    """The first rows of a query.
+    """The rows that a SQL query has returned, up to a size limit.
 
     Attributes:
-        is_cut: Whether the reply has reached its size limit, so that more rows may follow.
+        is_cut: Whether the rows have reached that limit. If so, the query may match further rows.
     """
 
     rows: list[Any]

@@ -307,8 +307,8 @@ def entry_statement(writes: Writes) -> tuple[str, dict[str, object]]:
 
     The statement returns a row if it made the writes. It also records the entry in the table `journals`.
 
-    The returned values are incomplete. The caller must add `now_ms`, and the entry's row for `journals`: one value for
-    each column, under the column's name.
+    The caller must add some parameters to the returned dict: `now_ms`, and one parameter for each column of `journals`.
+    Each of the latter is named after its column, and holds the value to record for this entry.
     """
     # Each order of the same steps would be another statement to plan. The checks keep theirs, since they take locks.
     steps = sorted(writes, key=lambda step: () if step[0] == "check" else (step[1].name, step[0]))

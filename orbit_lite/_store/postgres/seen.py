@@ -57,9 +57,9 @@ class SeenRecords:
         self.calls: OrderedDict[bytes, Row] = OrderedDict()
 
     def is_plain(self, actor: str) -> bool:
-        """Return True if the actor's type seems to use neither rows nor indexes.
+        """Return whether the actor's type seems to store only a state, and neither collection rows nor index keys.
 
-        It is False once this cache has received any record of that type with rows or index keys.
+        This is a guess. It is True until this cache receives a record of that type with rows or index keys.
         """
         return not self._types or actor.partition(":")[0] not in self._types
 

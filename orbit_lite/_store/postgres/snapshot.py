@@ -110,7 +110,10 @@ class _PostgresSnapshot:
             yield row_id[len(space.id) :], value
 
     def _read_ahead(self, wanted: StoredSpace) -> None:
-        """Prefetch the first rows of the row space `wanted`, and of as many following spaces as fit into one reply."""
+        """Prefetch the first rows of `wanted`, a row space (a named group of an actor's rows).
+
+        The same query also prefetches from the spaces that are expected to be read next, up to a reply's size limit.
+        """
         while wanted.id in self._expected:
             self._expected.popitem(last=False)
         spaces = [wanted, *islice(self._expected.values(), self._spaces_at_once - 1)]

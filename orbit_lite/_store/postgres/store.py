@@ -100,8 +100,8 @@ WHERE id = ANY(ARRAY(SELECT id FROM $schema.calls WHERE id = ANY(:ours::BIGINT[]
 class PostgresStore:
     """Keeps actors' records in PostgreSQL: applies log entries to the database, and answers queries from there.
 
-    It implements both `Log` and `Store`. While it cannot serve requests yet, its attribute `waits` says why. Its
-    periodic work, such as deleting expired data, is done by the class `Upkeep`.
+    It implements both `Log` and `Store`. Until the store is ready for requests, its attribute `waits` holds a text with
+    the reason. The class `Upkeep` does the periodic work, such as deleting expired data.
 
     Args:
         check_members: Raises OrbitError unless all members of the cluster can use version 2 of the schema.
@@ -202,10 +202,10 @@ class PostgresStore:
         raise StateUnavailable(f"other nodes keep changing the same rows in {self.database}")
 
     def _note_written(self, excerpt: Excerpt, writes: Writes | None) -> None:
-        """Update the caches after an entry was written, and report its new scheduled calls.
+        """Update the caches after a log entry was written. If it has scheduled a call for soon, call `on_recorded`.
 
         Args:
-            writes: The entry's writes, or None if an earlier attempt has already made them.
+            writes: The entry's database writes, or None if an earlier attempt to write the entry has already made them.
         """
         self._claimed_records = excerpt.claimed_records
         if writes and excerpt.version > 1:
@@ -334,7 +334,8 @@ class PostgresStore:
     async def _scan(self, questions: Sequence[Question]) -> list[Page]:
         """Run queries for rows or actors in one SQL statement, and return a page of results for each query.
 
-        A query for rows must guess the id under which the rows are stored. After a wrong guess, all queries run again.
+        An actor's rows are stored under an id that is kept in the actor's record. To save a round trip, a query guesses
+        that id, and reads the record too. If the record shows that the guess was wrong, all queries run again.
         """
         if self.waits:
             raise StateUnavailable(self.problem)

@@ -94,13 +94,13 @@ FROM (SELECT id, {{1}} AS is_met FROM $schema.{{0}} WHERE id > :after ORDER BY i
 class Upkeep:
     """Does one node's share of the periodic work on the database.
 
-    It renews the rows that show that the node is alive, and deletes expired results of calls and rows that were
-    dropped.
+    It renews the node's heartbeat rows, which show that the node is alive. It also deletes garbage: the expired results
+    of calls, and the rows that actors have dropped.
 
     Args:
-        renewals: Returns the writes that renew the node's rows. It returns no writes while the node has no lease.
+        renewals: Returns the writes that renew the heartbeat rows. It returns no writes while the node has no lease.
         is_member: Returns whether another node that uses the schema is in this node's cluster.
-        max_interval: The most seconds between two renewals, so that the rows do not expire.
+        max_interval: The most seconds between two renewals, so that the heartbeat rows do not expire.
     """
 
     def __init__(

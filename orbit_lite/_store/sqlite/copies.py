@@ -85,7 +85,9 @@ class Copies:
         return any(copy.is_open for copy in self._copies)
 
     def begin(self, page_bytes: int, pages: int, waiting: range) -> Copy:
-        """Return a copy of the database as it is now. Call this after a checkpoint. Raises OSError.
+        """Begin a copy of the database in its present state, and return the `Copy` from which to stream the bytes.
+
+        Call this after a WAL checkpoint. Raises OSError.
 
         Args:
             page_bytes: The size of a page.
@@ -106,7 +108,10 @@ class Copies:
         return copy
 
     def prepare_checkpoint(self) -> None:
-        """Let each open copy save the pages that the next checkpoint will change. A copy fails if it cannot."""
+        """Before a WAL checkpoint, let each unfinished copy of the database save the pages that will be overwritten.
+
+        If a copy cannot save its pages, that copy is aborted.
+        """
         copies = [copy for copy in self._copies if copy.is_open]
         if not copies:
             return
@@ -134,7 +139,10 @@ class Copies:
             copy.fail(problem)
 
     def _changed_pages(self, pages: int) -> list[int]:
-        """Return the numbers of the pages that were written or truncated away since the last call."""
+        """Return the numbers of the database pages that have changed since the last call, according to the -wal file.
+
+        If the database has shrunk, the removed pages count as changed, up to the page number `pages`.
+        """
         changed = set[int]()
         with self._open_wal() as wal:
             salt = _salt_of(wal)
@@ -163,7 +171,11 @@ class Copies:
         return open(f"{self._path}-wal", "rb", buffering=0)
 
     def _frames(self, wal: IO[bytes], first: int) -> Iterator[_Frame]:
-        """Yield the -wal file's frames from position `first` on. Stop at stale frames from before its restart."""
+        """Yield the frames of SQLite's -wal file, from the position `first` on.
+
+        SQLite reuses the file by overwriting it from the start, so old frames may follow the current frames. Stop at
+        the first old frame.
+        """
         frame_bytes = FRAME_HEADER.size + self._page_bytes
         wal.seek(WAL_HEADER.size + first * frame_bytes)
         while data := memoryview(wal.read(PIECE_BYTES // self._page_bytes * frame_bytes)):
@@ -175,14 +187,15 @@ class Copies:
 
 
 class Copy:
-    """A stream of the database's bytes as of one moment.
+    """Streams the bytes of a SQLite database as they were when the copy began, while writes go on.
 
-    One thread at a time reads the copy, while the writer saves the pages that it is about to overwrite.
+    Before the database's writer overwrites a page, it saves the old content for this copy. Only one thread at a time
+    may read the copy.
 
     Args:
-        folder: Where the saved pages go, in a file without a name.
+        folder: The folder for the temporary file that holds the saved pages.
         database: The open database file, which all copies share.
-        lock: Protects that file's position, and the copies.
+        lock: Protects that file's seek position, and the state of all copies.
         page_bytes: The size of a page.
         pages: How many pages the database has.
     """
@@ -205,13 +218,16 @@ class Copy:
 
     @property
     def is_open(self) -> bool:
-        """Whether there are pages left to read."""
+        """Whether this copy of the database has pages left to read, and has not been aborted."""
         return self._next <= self.pages and not self._problem
 
     # ------------------------------------------------------------ the writer
 
     def save(self, pages: Iterable[tuple[int, bytes | memoryview]]) -> None:
-        """Save (page number, content) pairs for the reader. If the disk has no room for them, the copy fails."""
+        """Put database pages, given as (number, content), into a temporary file, from which this copy later reads them.
+
+        If the disk has no room for them, the copy is aborted, and further reads of it raise.
+        """
         content = bytearray()
         numbers = []
         try:
@@ -272,7 +288,7 @@ class Copy:
     # ------------------------------------------------------------ the reader
 
     def close(self) -> None:
-        """Abandon the pages that were not read yet, and free the saved pages."""
+        """Stop this copy of the database, even if it is unfinished, and free the pages that were saved for it."""
         self.fail("it was closed")
 
     def pieces(self) -> Iterator[bytes]:
@@ -308,7 +324,7 @@ class Copy:
             trunk = following
 
     def _read(self, first: int, count: int) -> bytearray:
-        """Return consecutive pages, as they were at the copy's moment."""
+        """Return `count` consecutive pages from the page number `first` on, as they were when this copy began."""
         size = self._page_bytes
         content = bytearray(count * size)
         with self._lock:
@@ -332,7 +348,10 @@ class Copy:
 
 
 def _salt_of(wal: IO[bytes]) -> bytes:
-    """Return the salt in the header of a -wal file that was just opened, or empty bytes if the file is empty."""
+    """Read the salt from the header of SQLite's -wal file, or return b"" if the file is empty.
+
+    The salt is a value that changes whenever SQLite restarts the -wal file. `wal` must be positioned at its start.
+    """
     header = wal.read(WAL_HEADER.size)
     return WAL_HEADER.unpack(header)[0] if len(header) == WAL_HEADER.size else b""
 
@@ -354,7 +373,7 @@ def _spans(numbers: Iterable[int]) -> Iterator[list[int]]:
 
 
 def _read_pages(file: IO[bytes], span: Sequence[int], page_bytes: int) -> list[memoryview]:
-    """Return the pages with these sorted numbers. Those beyond the file's end are zeros."""
+    """Read the database pages whose numbers are in the sorted list `span`. Pages past the file's end are zeros."""
     size = (span[-1] - span[0] + 1) * page_bytes
     file.seek((span[0] - 1) * page_bytes)
     data = memoryview(file.read(size).ljust(size, b"\0"))

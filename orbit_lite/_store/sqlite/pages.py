@@ -60,7 +60,7 @@ class Header:
 
     @property
     def size(self) -> int:
-        """The bytes of the whole database."""
+        """The size of the whole database in bytes."""
         return self.pages * self.page_bytes
 
 

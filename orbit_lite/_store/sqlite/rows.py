@@ -77,7 +77,7 @@ class RowTables:
         return unpack_spaces(self._packed("spaces", actor))
 
     def all_spaces(self) -> Iterator[tuple[str, Mapping[str, StoredSpace]]]:
-        """Yield (actor, its row spaces by name) for each actor that has spaces."""
+        """Yield each actor that has row spaces (named groups of rows), together with its spaces by name."""
         for (actor,) in self._reader.execute("SELECT actor FROM spaces").fetchall() if self._has_rows() else ():
             yield actor, self.spaces(actor)
 
@@ -147,7 +147,10 @@ class RowTables:
     # ------------------------------------------------------------ writing
 
     def _write_rows(self, recent: Recent) -> None:
-        """Write rows and index entries, within the caller's transaction and after the records."""
+        """Write the changes in `recent` to actors' rows and index entries.
+
+        Call this inside a SQLite transaction, after the actors' records have been written.
+        """
         writer = self._writer
         if not has_rows(writer):
             if not recent.spaces and not recent.rows and not any(recent.index_keys.values()):
@@ -203,7 +206,7 @@ class RowTables:
         return has_rows(self._writer) and first(self._writer, "SELECT 1 FROM garbage LIMIT 1") is not None
 
     def _sweep(self, budget: int) -> None:
-        """Delete about `budget` bytes of dropped rows."""
+        """Delete about `budget` bytes of garbage: rows that actors have dropped, but that are still in the file."""
         execute = self._writer.execute
         while budget > 0 and (garbage := first(self._writer, "SELECT space, below FROM garbage LIMIT 1")):
             query = "SELECT id, length(value) FROM rows WHERE space = ? AND key < ? ORDER BY key LIMIT 500"

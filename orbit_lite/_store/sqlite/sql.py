@@ -25,7 +25,7 @@ def first(connection: sqlite3.Connection, query: str, *values: object) -> Any:
 
 @contextmanager
 def transaction(connection: sqlite3.Connection, mode: str = "IMMEDIATE") -> Iterator[None]:
-    """Commit what the block writes, or roll it back after any exception."""
+    """Run the `with` block in a SQLite transaction. Commit at its end, or roll back if it raises."""
     try:
         first(connection, f"BEGIN {mode}")
         yield

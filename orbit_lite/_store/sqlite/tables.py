@@ -124,7 +124,10 @@ class SqliteTables(RowTables):
     """
 
     def __init__(self, path: Path | None) -> None:
-        """Open the connections. Raises sqlite3.Error, OSError; ConfigurationError if Python's SQLite is too old."""
+        """Open the SQLite connections for writing and for reading.
+
+        Raises sqlite3.Error or OSError if that fails, and ConfigurationError if Python's SQLite is too old.
+        """
         if sqlite3.sqlite_version_info < _OLDEST_SQLITE:
             raise ConfigurationError(
                 f"this Python has SQLite {sqlite3.sqlite_version}, and a node needs "
@@ -152,7 +155,10 @@ class SqliteTables(RowTables):
 
     @classmethod
     def create(cls, path: Path | None, owner: str) -> SqliteTables:
-        """Create a records file with empty tables, which belongs to the log `owner`."""
+        """Create a SQLite file with empty tables for actors' records.
+
+        `owner` is the id of the Raft log to which the file belongs.
+        """
         tables = cls(path)
         with transaction(tables._writer):
             _create_tables(tables._writer)
@@ -168,7 +174,10 @@ class SqliteTables(RowTables):
     # ------------------------------------------------------------ reading
 
     def head(self) -> tuple[Head, str]:
-        """Return the file's metadata and the id of its log. Raises Damaged; ConfigurationError for a newer format."""
+        """Return the records file's metadata, and the id of the Raft log to which the file belongs.
+
+        Raises Damaged if the file is damaged, and ConfigurationError if it has a newer format.
+        """
         saved = read_head(self._reader)
         return saved.head, saved.owner
 
@@ -352,11 +361,11 @@ class SqliteTables(RowTables):
                 sync(file.fileno())
 
     def _checkpoint(self) -> range | None:
-        """Move the -wal file's frames to the database.
+        """Run a WAL checkpoint, which moves the frames of SQLite's -wal file into the database file.
 
         Returns:
-            The positions of the frames that stay because of a reader, or None if another program is making a
-            checkpoint.
+            The positions of the frames that could not be moved because a reader is active. None if another program is
+            already running a checkpoint.
         """
         if self._copies is not None:
             self._copies.prepare_checkpoint()
@@ -366,9 +375,10 @@ class SqliteTables(RowTables):
     # ------------------------------------------------------------ copies
 
     def begin_copy(self) -> tuple[int, Copy]:
-        """Begin a copy of the file, and return the index of its last entry with the copy.
+        """Begin a consistent copy of the database file, and return the pair (index, copy).
 
-        No `write` may run during this call. Raises sqlite3.Error, OSError.
+        `index` is the index of the last log entry that the copy includes. No `write` may run during this call. Raises
+        sqlite3.Error or OSError.
         """
         waiting = self._checkpoint()
         if self._copies is None or waiting is None:
@@ -401,10 +411,10 @@ class SqliteTables(RowTables):
 
 
 def _erased(answer: str | None) -> str | None:
-    """Return the placeholder that replaces a call's saved result, which may contain deleted data.
+    """Return the placeholder that overwrites a call's saved result when deleted data is erased from the file.
 
-    A retry of the call then gets the placeholder. Results without data, such as `null` or `true`, are returned
-    unchanged.
+    The result must go because it may contain a copy of the deleted data. A retry of the call then gets the placeholder.
+    A result without data, such as `null` or `true`, is returned unchanged.
     """
     if answer in (None, "", "null", "true", "false", _ERASED_RESULT):
         return answer
@@ -484,7 +494,10 @@ def checked_call(actor: object, data: object) -> StoredCall:
 
 
 def index_of(path: Path) -> int:
-    """Return the index of the last log entry in the records file at `path`. Raises Damaged, sqlite3.Error."""
+    """Return the index of the last log entry that was applied to the records file at `path`.
+
+    Raises Damaged or sqlite3.Error.
+    """
     with closing(_connect(path)) as connection:
         return read_head(connection).head.index
 

@@ -28,13 +28,16 @@ _EARLY_REMARKS = ("BeforeValidator", "PlainValidator", "WrapValidator")
 
 
 class _Reached(BaseException):
-    """Raised to capture a value between the user's validators and pydantic's own. No validator catches it."""
+    """Stops pydantic after the user's validators and before its own validation, and carries the validators' output.
+
+    It derives from BaseException, so that no validator catches it.
+    """
 
 
 class Migration:
-    """Converts JSON that an earlier version of a pydantic model or dataclass has saved, so that the current class fits.
+    """Adapts saved JSON from an older version of a pydantic model or dataclass, so that the current class can load it.
 
-    It does so by applying the current class's aliases and before-validators.
+    It does so by applying the current class's aliases and `mode="before"` validators.
 
     Args:
         parts: The converters of the class's fields, by name.
@@ -62,7 +65,10 @@ class Migration:
         return not (for_fields or self._model_validators or self._nesting)
 
     def around(self, load: Load) -> Load:
-        """Wrap `load`, so that the class's aliases and before-validators are first applied to a saved value."""
+        """Wrap the function `load`, which converts JSON to an object of the pydantic class.
+
+        The wrapper first passes saved JSON through the class's aliases and `mode="before"` validators.
+        """
 
         def load_migrated(value: Any, run: Run) -> Any:
             if not run.is_earlier:
@@ -93,7 +99,7 @@ class Migration:
     # ------------------------------------------------------------ aliases
 
     def _renamed(self, fields: dict[str, Any]) -> dict[str, Any]:
-        """Return a copy of the fields in which each value that was found under an alias has its field's name."""
+        """Return a copy of `fields` in which keys that are pydantic aliases are replaced by the real field names."""
         renamed = dict(fields)
         for name, paths in self._paths.items():
             if name in fields:
@@ -108,9 +114,9 @@ class Migration:
     # ------------------------------------------------------------ validators of the class
 
     def _validated(self, value: Any, run: Run) -> Any:
-        """Run the model's before-validators on saved JSON that does not fit the class, and return the resulting JSON.
+        """Run the model's `mode="before"` validators on saved JSON if it does not fit, and return the JSON to load.
 
-        Their changes are kept only if they supply missing fields, or repair fields that have the wrong type.
+        The validators' changes are kept only if they supply missing fields, or repair fields that have the wrong type.
         """
         if not isinstance(value, dict):
             with suppress(Exception):  # else it is refused as the misfit that it is
@@ -165,9 +171,9 @@ class Migration:
 
         Args:
             value: The saved fields.
-            changed: What the validators have made of `value`.
-            used: The names of old fields that the validators have read, and so replaced. They are left out of the
-                result. All other saved fields are kept.
+            changed: The validators' output for `value`.
+            used: The names of obsolete fields whose data the validators have carried over into other fields. The result
+                omits these fields, and keeps all other saved fields.
         """
         fields = {name: item for name, item in value.items() if name not in used}
         changed = self._renamed(changed)
@@ -273,7 +279,10 @@ def _remarks(decorators: Any) -> Iterator[Any]:
 
 
 def _model_validators(cls: Any) -> list[Any]:
-    """Return the model's validators that see its whole raw input, the innermost first."""
+    """Return the validators of a pydantic model that receive its whole input before the fields are validated.
+
+    pydantic nests validators around its own validation. The list begins with the innermost validator.
+    """
     if not hasattr(cls, "model_fields"):  # those of a dataclass get the arguments of its constructor
         return []
     decorators = cls.__pydantic_decorators__

@@ -19,11 +19,11 @@ UNKNOWN = "__orbit_unknown__"
 
 
 class _Object(dict[str, Any]):
-    """The JSON of an object, which remembers the Python object that it was written from.
+    """A JSON object with a reference to the Python object from which it was written.
 
     Attributes:
         source: The Python object.
-        known: The JSON of the fields that its class knows.
+        known: The JSON values of the fields that the object's class declares. Obsolete saved fields are not included.
     """
 
     source: object
@@ -35,7 +35,7 @@ class _Tuple(list[Any]):
 
     Attributes:
         source: The named tuple.
-        known: The JSON of the fields that its class knows.
+        known: The JSON values of the fields that the tuple's class declares. Obsolete saved fields are not included.
     """
 
     source: object

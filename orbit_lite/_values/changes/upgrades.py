@@ -55,7 +55,10 @@ def objects_in(value: Any) -> dict[int, tuple[object, str]]:
 
 
 def upgrading(cls: type, load: Load) -> Load:
-    """Wrap a class's `load`, so that it first applies the upgrade functions that a saved object has not had."""
+    """Wrap a class's `load` function, so that it brings saved JSON up to date before it loads the JSON.
+
+    The wrapper runs each of the user's upgrade functions that has not yet been applied to that JSON.
+    """
     owners, names = owners_of(cls), {field.name for field in fields_of(cls)}
 
     def load_upgraded(value: Any, run: Run) -> Any:
@@ -127,11 +130,11 @@ def _versions(value: Any, upgrades: Sequence[Upgrade], names: Collection[str]) -
 
 
 def _applied(fields: Any, upgrade: Upgrade, names: Collection[str]) -> Any:
-    """Run an upgrade function on a copy of the fields, and return the result.
+    """Run a user's upgrade function on a copy of saved JSON fields, and return the upgraded fields.
 
     Raises:
-        Misfit: The function fails, or it seems to have been applied to these fields before. The sign for the latter is
-            that it overwrites existing values without reading them.
+        Misfit: The function fails, or the fields seem to be upgraded already. They seem so if the function overwrites
+            existing values, and gives the same result when those values are removed first.
     """
     result, blindly = upgraded(deepcopy(fields), upgrade, names), None
     if (rest := _without_changes(fields, result)) != fields:

@@ -226,13 +226,19 @@ def _restore_actors(
     is_confirmed: bool,
     as_json: bool,
 ) -> int:
-    """Import actors of a backup into the running cluster, once that is confirmed. Return the exit status."""
+    """Import the chosen actors from a backup into the running cluster, and return the exit status.
+
+    Nothing changes unless `is_confirmed` is true, or the user confirms at a prompt.
+    """
     from orbit_lite._admin.data import client, offline
     from orbit_lite._backup.moments import open_moment
     from orbit_lite.model._actor_text import actor_to_text
 
     def refuse_absent(chunk: lite.ExportChunk) -> None:
-        """Raise ConfigurationError for a requested actor that is in neither the backup nor the cluster."""
+        """Raise ConfigurationError if the cluster lacks one of the requested actors that the backup lacks, too.
+
+        `chunk` is a part of the cluster's reply to a request to export those actors.
+        """
         for actor in client.absent_in(chunk):
             raise ConfigurationError(f"neither the backup nor the cluster has {actor}; {KEY_HINT}. Nothing was changed")
 

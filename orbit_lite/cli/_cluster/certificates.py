@@ -188,7 +188,10 @@ def export(*, file: Path, role: str, name: str | None, ca: bool, node: Remote, a
 @click.option("--name", help="Name of its owner. Default: USER@HOSTNAME.")
 @json_option
 def join(*, token: str, file: Path | None, name: str | None, as_json: bool) -> None:
-    """Get the cluster file of a client or an operator. After that, all commands on this machine find the cluster."""
+    """Use an invitation's token to get a cluster file, with the credentials of a client or an operator.
+
+    After that, all commands on this machine find the cluster.
+    """
     import getpass
     import socket
 
@@ -286,7 +289,10 @@ def rotate_ca(*, finish: bool, node: Remote, as_json: bool) -> None:
 
 
 def _clients_behind(report: lite.CertificateReport, digest: str) -> list[str]:
-    """Return the names of the clients and operators that have a valid certificate, but none from this CA."""
+    """Return the names of the clients and operators that still depend on another certificate authority (CA).
+
+    Each has a valid certificate, but none from the CA that `digest` identifies.
+    """
     from orbit_lite.model import Identity
 
     trusted, now = {one.digest for one in report.authorities}, time.time()

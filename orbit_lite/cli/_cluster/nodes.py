@@ -85,7 +85,7 @@ def _rows(samples: Iterable[Sample], family: str, label: str) -> dict[str, dict[
 
 
 def _endpoints(report: NodeReport) -> list[dict[str, str | float]]:
-    """Return the node's statistics of its connections, by endpoint."""
+    """Return a dict for each endpoint to which the node connects, with statistics such as requests and latency."""
     names = "endpoint", "connections", "open_streams", "requests", "errors"
     return [
         {name: getattr(one, name) for name in names} | {"average_latency_ms": round(one.average_latency * 1000, 3)}
@@ -121,7 +121,10 @@ def _shards(report: NodeReport) -> list[dict[str, int | float]]:
 
 
 def _calls(report: NodeReport) -> list[tuple[str, int, int, dict[str, float]]]:
-    """Return each method's name, calls, errors and latencies in milliseconds. gRPC methods precede actor methods."""
+    """Return (name, number of calls, number of errors, latencies) for each method. gRPC methods precede actor methods.
+
+    The latencies are in milliseconds, by quantile, such as "p99".
+    """
     quantiles = "p50", "p90", "p99", "max"
     return [
         (one.method, one.calls, one.errors, {name: round(getattr(one, name) * 1000, 3) for name in quantiles})
@@ -167,7 +170,7 @@ def _print_status(report: NodeReport) -> None:
 
 
 class _Transfer(NamedTuple):
-    """The progress of a bulk copy of data that the node is sending or receiving.
+    """The progress of a large data transfer, such as a Raft snapshot, that the node is sending or receiving.
 
     Attributes:
         size_bytes: the total size, or None if it is unknown.
@@ -183,7 +186,7 @@ class _Transfer(NamedTuple):
 
 
 def _transfers(samples: Sequence[Sample]) -> Iterator[_Transfer]:
-    """Yield the bulk copies that the node is sending or receiving, according to its metric samples."""
+    """Yield the node's large data transfers in progress, such as Raft snapshots, according to its metric samples."""
     labels = {sample.labels["transfer"]: sample.labels for sample in samples if "transfer" in sample.labels}
     for number, row in _rows(samples, "orbit_transfer_", "transfer").items():
         size = int(row.get("size_bytes", 0)) or None

@@ -210,7 +210,7 @@ async def _search(search: Search, node: Remote) -> list[Found]:
 @click.option("--duplicates", is_flag=True, help="Also list up to 100 pairs of actors that share a unique value.")
 @asks_node
 def indexes(*, actor_type: str, duplicates: bool, node: Remote, as_json: bool) -> None:
-    """Show the indexed fields of TYPE. An index is ready when it has all saved actors."""
+    """Show the indexed fields of the actor type TYPE. An index is ready once all saved actors have been added to it."""
     from orbit_lite._actors.queries.query import ListIndexes
     from orbit_lite.services._queries import ask_node
 

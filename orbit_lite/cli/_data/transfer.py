@@ -128,7 +128,7 @@ def _tell_losses(losses: Sequence[str], count: int, file: Path | None, *, as_jso
 
 
 def chosen_actors(types: Sequence[str], actors: Sequence[str], key_kind: str) -> list[str]:
-    """Check the values of --type and --actor, and return the actors as text."""
+    """Validate the options --type and --actor, and return each --actor as a name in the store's text format."""
     from orbit_lite.model._actor_text import actor_to_text
 
     if any(":" in name or not name for name in types) or any(":" not in actor for actor in actors):
@@ -184,7 +184,10 @@ def import_(
 
 
 def warn_unchecked(done: lite.ImportProgress) -> None:
-    """Print an import's warnings, and a warning for each type that the node could not check for lack of its class."""
+    """Print the warnings of an import of actors.
+
+    Also warn of each imported actor type whose class the node lacks, because its states could not be validated.
+    """
     warn(*done.warnings)
     for name in done.unchecked:
         warn(f"the node has no durable type {quote(name)}, so its states are not checked")

@@ -241,7 +241,10 @@ def cancel(**options: Any) -> None:
 @names_actor("id")
 @asks_node
 def resume(**options: Any) -> None:
-    """Resume the paused run ID of the actor TYPE:KEY. It pauses again if the code still does not fit its steps."""
+    """Resume the paused run ID of the actor TYPE:KEY.
+
+    The run pauses again if the workflow's code still does not match the steps that the run has recorded.
+    """
     _change("resumed", **options)
 
 
@@ -450,7 +453,7 @@ def pause_queue(**options: Any) -> None:
 @click.argument("name")
 @asks_node
 def resume_queue(**options: Any) -> None:
-    """Let the runs of the queue NAME begin again."""
+    """Resume the paused queue NAME, so that its waiting workflow runs can start."""
     _change_queue("resumed", **options)
 
 

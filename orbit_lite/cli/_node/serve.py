@@ -155,7 +155,7 @@ def _config_of(loaded: LoadedConfig, project: Project | None) -> NodeConfig:
 
 
 def _is_in_memory(config: NodeConfig) -> bool:
-    """Return whether a node is alone, and a restart would lose its state."""
+    """Return whether the configuration is for a standalone node that keeps the state of actors only in memory."""
     return not (config.raft or config.data_dir or config.state or config.seed_nodes or config.directory)
 
 

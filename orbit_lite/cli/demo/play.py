@@ -82,9 +82,10 @@ class Result:
 async def play(
     sheet: Sheet, cluster: Cluster, progress: Progress, *, opening: int, kill: bool, limits: Limits
 ) -> Result:
-    """Run the sheet's transfers on the cluster, and return the outcome. Raises OrbitError.
+    """Run the demo's bank transfers on the cluster, and return the outcome. Raises OrbitError.
 
     Args:
+        sheet: the accounts and transfers from the demo's input file.
         opening: the cents that are paid into each account first.
         kill: kill two nodes while the transfers run.
     """
@@ -115,7 +116,7 @@ async def _count(client: OrbitClient, accounts: Sequence[str]) -> dict[str, int]
 
 
 async def _each(names: Iterable[str], call: Callable[[str], Awaitable[_Result]]) -> list[_Result]:
-    """Make a call for each name, some at the same time, and return the results."""
+    """Await `call(name)` for each name, with limited concurrency, and return the results in the order of the names."""
     places = asyncio.Semaphore(_CALLS)
 
     async def one(name: str) -> _Result:

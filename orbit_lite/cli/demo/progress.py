@@ -28,7 +28,7 @@ class Progress:
 
     @contextmanager
     def count(self, what: str, total: int) -> Iterator[Callable[[int], None]]:
-        """Show a count up to `total`. Yields a function to call with the number that is done."""
+        """Show the progress through `total` items. Yield a function that takes the number of items done so far."""
         if self._quiet:
             yield lambda done: None
         elif is_terminal(sys.stderr):

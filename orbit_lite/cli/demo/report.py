@@ -48,7 +48,7 @@ class Report:
 
     @property
     def expected(self) -> int:
-        """Cents in all accounts at the start."""
+        """The sum of all opening balances, in cents. Transfers must leave this sum unchanged."""
         return self.opening * len(self.sheet.accounts)
 
     @property
@@ -58,7 +58,7 @@ class Report:
 
     @property
     def wrong(self) -> list[str]:
-        """Accounts whose balance is not the right one."""
+        """The names of the accounts whose final balance differs from the expected balance in `right_balances`."""
         return [name for name, cents in self.right_balances.items() if self.result.balances.get(name) != cents]
 
     @property

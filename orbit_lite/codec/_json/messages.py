@@ -55,12 +55,18 @@ class JsonError(SerializationError):
 
 
 def known_class(full_name: str) -> type[betterproto.Message]:
-    """Return a well-known type, or a generated class that this process has imported. Raises KeyError."""
+    """Return the message class with this full protobuf name, or raise KeyError.
+
+    This finds the well-known types, and the generated classes that this process has imported.
+    """
     return WELL_KNOWN.get(full_name) or CLASSES[full_name]
 
 
 def origin_of(cls: Any) -> Any:
-    """Return betterproto's class for any class of a well-known type. Return other classes unchanged."""
+    """If `cls` implements one of protobuf's well-known types, return betterproto's own class for that type.
+
+    Return any other class unchanged.
+    """
     return _ORIGINS.get(getattr(cls, "_full_name", ""), cls)
 
 
@@ -87,7 +93,7 @@ def shown(name: object) -> str:
 
 
 def member(path: str, name: object) -> str:
-    """Return an error's path for the entry `name` of the map at `path`."""
+    """Append the map key `name` to a JSON path for an error message, as in `$.labels["name"]`."""
     return f'{path}["{shown(name)}"]'
 
 
@@ -288,7 +294,7 @@ def takes_null(field: FieldPlan) -> bool:
 
 
 def _read_enum(field: FieldPlan, value: Json, *, ignore_unknown: bool) -> Any:
-    """Return a member by name or number. An open enum keeps numbers without a name."""
+    """Convert a JSON name or number to a member of the field's enum. An open enum also accepts undeclared numbers."""
     cls: Any = field.cls
     names: dict[str, Any] = getattr(cls, "_by_json_name", cls._member_map_)
     if origin_of(cls) is pb.NullValue and value in (None, "NULL_VALUE"):
@@ -415,7 +421,7 @@ def _or(state: Mapping[str, Any], name: str, default: Any) -> Any:
 
 
 def _default(field: FieldPlan) -> Any:
-    """Return the value of a field that is not set; None if the field has presence."""
+    """Return the default value of a protobuf field, such as 0 or []. Return None for a field with explicit presence."""
     if field.label in (Label.REPEATED, Label.MAP):
         return [] if field.label is Label.REPEATED else {}
     if field.label is not Label.IMPLICIT or field.kind not in SCALARS:

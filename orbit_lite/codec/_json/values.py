@@ -57,7 +57,7 @@ _MAX_DURATION = 315_576_000_000  # seconds; about 10,000 years
 
 
 def show_scalar(kind: str, value: Any) -> Any:
-    """Return a scalar as a JSON value; not for enums."""
+    """Convert a value of the protobuf scalar type `kind` to a JSON value. This function does not handle enums."""
     if kind in WIDE:
         return str(value)
     if kind in _FLOATING:

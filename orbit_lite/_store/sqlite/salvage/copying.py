@@ -67,7 +67,10 @@ class Copy:
         self._last_number = 0
 
     def run(self) -> Head:
-        """Copy everything, and return the metadata for the new tables. Raises sqlite3.Error if writing them fails."""
+        """Copy all intact content of the damaged file into the new tables, and return the metadata for those tables.
+
+        Raises sqlite3.Error if writing the new tables fails.
+        """
         self._copy_records()
         self._copy_calls()
         self._copy_outcomes()
@@ -272,7 +275,10 @@ class Copy:
         return lacking
 
     def _copy_spaces(self) -> dict[str, dict[str, StoredSpace]]:
-        """Copy each intact list of an actor's row spaces, and return those lists by actor."""
+        """Copy the intact part of the table `spaces`, which lists each actor's row spaces (named groups of rows).
+
+        Return the copied spaces, by actor and then by name.
+        """
         owners = {}
         for actor, packed, checksum in filter(None, self._file.all_rows("spaces", _PACKED)):
             if checksum == _checksum_of(actor, packed):
@@ -283,9 +289,10 @@ class Copy:
         return owners
 
     def _gaps_in_spaces(self) -> Iterator[tuple[str, str]]:
-        """Yield a pair of actor names for each damaged stretch of the table `spaces`, which is sorted by actor.
+        """Yield a pair of actor names for each damaged stretch of the table `spaces`.
 
-        The pair names the last intact actor before the damage, and the first intact actor after it.
+        That table lists each actor's groups of rows, and is sorted by actor. The pair names the last intact actor
+        before the damage, and the first intact actor after it.
         """
         previous = ""
         has_gap = False

@@ -43,12 +43,14 @@ class Salvaged:
 
 
 def salvage(log_folder: Path, records_folder: Path, scratch: Path) -> Salvaged:
-    """Copy all readable records into a new file in `scratch`. No node may use the other two folders meanwhile.
+    """Rescue the readable records of a damaged store, by copying them into a new file in the folder `scratch`.
+
+    No node may use `log_folder` or `records_folder` meanwhile.
 
     Raises:
         OSError: A folder cannot be read.
         IoError: `scratch` is full.
-        ConfigurationError: There is nothing to salvage, or it has a newer format.
+        ConfigurationError: There is nothing to salvage, or the store has a newer format.
     """
     log = salvage_log(log_folder)
     if log.store_id is None and not log.entries and not any(records_folder.glob(f"{FILE}*")):
@@ -177,6 +179,6 @@ def _gaps(log: SalvagedLog, applied: int) -> Iterator[range]:
 
 
 def _owners(tables: SqliteTables, space_ids: set[bytes]) -> Iterator[tuple[str, str]]:
-    """Yield (owning actor, name of the space) for each of these row spaces that still exists."""
+    """Look up row spaces (named groups of an actor's rows) by id, and yield (actor, name) for each space found."""
     for actor, spaces in tables.all_spaces() if space_ids else ():
         yield from ((actor, name) for name, space in spaces.items() if space.id in space_ids)
